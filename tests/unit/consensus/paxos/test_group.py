@@ -20,6 +20,7 @@ from quorate.consensus.paxos import snapshots, wire
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.messages import Accept, Behind, Heartbeat, Kind, Nack, PaxosEntry, Prepare, Probe
+from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
 from quorate.consensus.terms import Term, TermHistory
 from quorate.errors import RemoteProtocolError
@@ -188,3 +189,43 @@ def test_configured_addresses_replace_only_stored_ones_without_further_details(o
         members(3)[0],
     )
     assert [*map(settings.resolve, (moved, detailed, other))] == [members(2)[0] if override else moved, detailed, other]
+
+
+def test_member_that_catches_up_during_a_download_applies_all_entries_under_the_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
+    node = Node()
+    node.follow(OLD, commands("abcde"), 0)
+    node.receive(2, Behind(OLD, 5))
+    node.deliver(2, chunk(5, FILE))
+    node.snapshot_disk.work()
+    node.clock.go()
+    node.deliver(2, wire.pack_heartbeats([(GROUP, Heartbeat(OLD, 1, 5))]))
+    node.group.handle(node.group.drain().events)
+    assert node.service.state == "a"
+    node.snapshot_disk.work()
+    assert node.service.indices == [1, 2, 3, 4, 5]
+
+
+def test_further_messages_do_not_postpone_the_write_of_the_decided_index() -> None:
+    node = Node()
+    node.follow(OLD, commands("a"), 0)
+    for number in range(3):
+        node.receive(2, Heartbeat(OLD, number, 1))
+        node.run(40)
+    assert node.restarted().service.state == "a"
+
+
+def test_turn_of_an_eager_member_counts_from_the_change_of_its_connections() -> None:
+    clock, disk = Clock(), ManualDisk()
+    settings = HostSettings(2, members(1, 2, 3), ("", 7000), eager=True)
+    host = Host(clock, disk, disk, settings, lambda *_, **__: Letters(), print)
+    peer = host.groups[GROUP].peer
+    clock.spend(200)
+    host.link_up(1)
+    assert peer.deadline() == clock.now() + 50 * MILLISECOND
+    peer.receive(3, Prepare(NEW, 0, 0, 0))
+    clock.spend(200)
+    host.link_down(3)
+    assert peer.deadline() == clock.now() + 50 * MILLISECOND

@@ -638,3 +638,11 @@ def test_short_file_of_another_format_is_refused() -> None:
     files.files.execute(disks.Write(path_of(1), 0, [journals.MAGIC + b"\1"]))
     with pytest.raises(UsageError, match="is not a journal"):
         files.recover()
+
+
+def test_recovered_log_starts_after_the_snapshot_even_if_an_adoption_starts_before_it() -> None:
+    files = Files()
+    adopted = append(b"a", b"b", b"c").entries
+    files.journal([[(1, Install(2, 1)), (1, AdoptLog(7, 1, adopted, 1))]])
+    log = files.recover()[0][1]
+    assert (log.start, tuple(log.entries)) == (2, adopted[2:])

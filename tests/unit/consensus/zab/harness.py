@@ -117,6 +117,15 @@ class Solo:
         self.peer.tick(self.now)
         self.drain()
 
+    def disconnect(self, link: int) -> None:
+        self.peer.disconnected(self.now, link)
+        self.drain()
+
+    def reach(self, *sids: int) -> None:
+        """Set the members that are connected on the election port."""
+        self.peer.reachable(self.now, frozenset(sids))
+        self.drain()
+
     def refuse_dials(self) -> int:
         """Fail every dial until the member gives up its leader. Return how long that took, in nanoseconds."""
         started = self.now

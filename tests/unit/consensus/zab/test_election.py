@@ -1,11 +1,15 @@
 """The rules of fast leader election."""
 
 import pytest
-from tests.unit.consensus.zab.harness import Ensemble, Solo, entries, zxid
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
 from quorate.common.environment import MILLISECOND
-from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, RESEND_MIN
+from quorate.consensus.contract import NEVER
+from quorate.consensus.zab.configuration import parse
+from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, PROMPT_INTERVAL, RESEND_MIN
 from quorate.consensus.zab.messages import Notification, State, Vote
+from quorate.consensus.zab.replica import ZabSettings
+from quorate.verification.explorer.zab_node import configuration_of
 
 SECOND = 1000 * MILLISECOND
 
@@ -435,3 +439,192 @@ def test_an_incomplete_member_supports_the_best_of_all_votes() -> None:
     solo.look(3, best)
     solo.look(2, Vote(2, zxid(1, 4), 1))
     assert solo.peer.election.vote == best
+
+
+# ---- Whose votes count
+
+
+FIVE = (1, 2, 3, 4, 5)
+OF_FIVE = Vote(5, 7, 2)
+
+
+@pytest.mark.parametrize(
+    ("fourth", "fifth", "round_", "joins"),
+    [
+        (Notification(State.FOLLOWING, Vote(5, 6, 2), 8), State.LEADING, 9, True),
+        (Notification(State.FOLLOWING, Vote(3, 7, 2), 9), State.LEADING, 9, False),
+        (Notification(State.FOLLOWING, Vote(5, 7, 1), 9), State.LEADING, 9, False),
+        (Notification(State.FOLLOWING, Vote(5, 7, 1), 9, version=0), State.LEADING, 9, True),
+        (Notification(State.FOLLOWING, Vote(3, 7, 2), 9, version=0), State.LEADING, 9, False),
+        (Notification(State.OBSERVING, OF_FIVE, 9), State.LEADING, 9, False),
+        (Notification(State.FOLLOWING, OF_FIVE, 9), State.FOLLOWING, 9, False),
+        (Notification(State.LOOKING, OF_FIVE, 1), State.LEADING, 1, True),
+        (Notification(State.LOOKING, Vote(5, 6, 2), 1), State.LEADING, 1, False),
+        (Notification(State.LOOKING, OF_FIVE, 1), State.LEADING, 9, False),
+    ],
+)
+def test_leader_is_joined_only_with_a_quorum_of_votes_that_agree(
+    fourth: Notification, fifth: int, round_: int, joins: bool
+) -> None:
+    solo = Solo(1, FIVE)
+    solo.receive(4, fourth)
+    solo.receive(5, Notification(fifth, OF_FIVE, round_))
+    assert (solo.dialled, solo.peer.election.round) == (([5], round_) if joins else ([], 1))
+
+
+@pytest.mark.parametrize("round_", [1, 9])
+def test_next_election_does_not_count_the_votes_for_the_former_leader(round_: int) -> None:
+    solo = Solo(1, FIVE)
+    solo.receive(4, Notification(State.FOLLOWING, OF_FIVE, round_))
+    solo.receive(5, Notification(State.LEADING, OF_FIVE, round_))
+    solo.refuse_dials()
+    solo.receive(3, Notification(State.FOLLOWING, OF_FIVE, round_ + 1))
+    assert solo.peer.learner is None
+
+
+def test_member_resumes_its_leadership_in_the_same_round() -> None:
+    solo = Solo(3)
+    solo.reach(1, 2)
+    solo.receive(1, Notification(State.FOLLOWING, Vote(3, 0, 0), 1))
+    assert solo.peer.leader is not None
+
+
+def test_votes_of_an_older_round_count_neither_for_the_result_nor_as_heard() -> None:
+    solo = Solo(3)
+    solo.reach(1, 2)
+    solo.look(2, Vote(2, 0, 0))
+    solo.look(1, Vote(3, 0, 0), 2)
+    solo.sent.clear()
+    solo.look(2, Vote(2, 9, 9))
+    assert solo.peer.election.waiting
+    assert [(each.vote, each.round) for each in solo.take(2) if isinstance(each, Notification)] == [(Vote(3, 0, 0), 2)]
+
+
+@pytest.mark.parametrize(
+    ("second", "leaders"),
+    [(Vote(3, 0, 0), [3, 3]), (Vote(2, 5, 0), [-1, 2]), (Vote(1, 0, 0), [-1, -1])],
+    ids=["repeated", "better", "withdrawn"],
+)
+def test_finalize_wait_belongs_to_one_vote_and_its_quorum(second: Vote, leaders: list[int]) -> None:
+    solo = Solo(3)
+    solo.reach(1, 2)
+    solo.look(1, Vote(3, 0, 0))
+    solo.tick(FINALIZE_WAIT // 2)
+    solo.look(1, second)
+    for leader in leaders:
+        solo.tick(FINALIZE_WAIT // 2)
+        assert solo.role.leader == leader
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_only_the_first_election_waits_for_links_that_may_still_open(late: bool) -> None:
+    solo = Solo(1)
+    solo.peer.election.awaits_all_until = 1 if late else 100 * TICK
+    solo.tick(1)
+    solo.look(3, Vote(3, 0, 0))
+    assert solo.peer.election.waiting != late
+    solo.tick(FINALIZE_WAIT)
+    solo.refuse_dials()
+    solo.look(3, Vote(3, 0, 0), 2)
+    assert solo.peer.learner is not None
+
+
+def test_resend_interval_starts_again_with_each_vote_and_each_round() -> None:
+    solo = Solo(1, FIVE)
+    assert sorted(solo.sent) == [2, 3, 4, 5]
+    for start in (lambda: solo.look(5, OF_FIVE), lambda: solo.peer.start(solo.now)):
+        for _ in range(3):
+            solo.tick(solo.peer.deadline() - solo.now)
+        start()
+        assert solo.peer.deadline() == solo.now + RESEND_MIN
+        solo.tick(RESEND_MIN)
+        assert solo.peer.deadline() == solo.now + 2 * RESEND_MIN
+
+
+def test_settled_member_sends_no_vote_unasked() -> None:
+    solo = Solo(1)
+    solo.follow(3)
+    solo.sent.clear()
+    solo.reach(2, 3)
+    solo.peer.election.tick(TICK)
+    solo.drain()
+    assert (solo.sent, solo.peer.election.deadline()) == ({}, NEVER)
+
+
+def test_member_without_a_vote_gets_one_reply_while_it_is_looking_and_changes_no_vote() -> None:
+    solo = Solo(1, observers=(4,))
+    for state in (State.OBSERVING, State.LOOKING):
+        solo.receive(4, Notification(state, Vote(2, 9, 9), 1))
+    assert (len(solo.take(4)), solo.peer.election.vote) == (1, Vote(1, 0, 0))
+
+
+def test_observer_corrects_no_voter() -> None:
+    solo = Solo(4, observers=(4,))
+    solo.sent.clear()
+    solo.look(1, Vote(1, 0, 0), 0)
+    assert (solo.sent, solo.peer.election.round) == ({}, 1)
+
+
+def weighted(sid: int, weights: str, epoch: int = 1, incomplete: bool = False) -> Solo:
+    """Return a member of participants 1 to 3 and observer 4."""
+    text = "\n".join([*configuration_of((1, 2, 3), (4,)).lines(), "group.1=1:2:3", weights])
+    given = ZabSettings(sid, parse(text.encode()), TICK, INIT_LIMIT, SYNC_LIMIT)
+    solo = Solo(sid, accepted_epoch=epoch, current_epoch=epoch, given=given)
+    if incomplete:
+        solo.peer.replica.mark_incomplete()
+        solo.peer.start(0)
+    return solo
+
+
+@pytest.mark.parametrize(
+    ("sid", "weights", "incomplete", "prompted"),
+    [
+        (1, "", False, []),
+        (4, "", False, []),
+        (4, "", True, []),
+        (1, "weight.1=0", False, [2, 3]),
+        (1, "", True, [2, 3]),
+    ],
+)
+def test_only_a_participant_that_casts_no_vote_prompts_the_voters(
+    sid: int, weights: str, incomplete: bool, prompted: list[int]
+) -> None:
+    solo = weighted(sid, weights, incomplete=incomplete)
+    solo.drain()
+    solo.sent.clear()
+    solo.tick(PROMPT_INTERVAL)
+    assert [sid for sid, votes in sorted(solo.sent.items()) if len(votes) == 2] == prompted
+    assert sid not in solo.sent
+
+
+@pytest.mark.parametrize(
+    ("epoch", "incomplete", "leads"), [(1, False, [True, True]), (0, False, [False, True]), (0, True, [False, False])]
+)
+def test_member_that_is_a_quorum_alone_abstains_only_if_it_may_have_lost_its_history(
+    epoch: int, incomplete: bool, leads: list[bool]
+) -> None:
+    solo = weighted(1, "weight.1=5", epoch, incomplete)
+    for pause, expected in zip((0, INIT_LIMIT * TICK), leads, strict=True):
+        solo.tick(pause)
+        solo.tick(FINALIZE_WAIT)
+        assert any(getattr(event, "state", None) == State.LEADING for event in solo.events) == expected
+
+
+def test_abstaining_member_enters_the_newest_round_and_ignores_other_abstentions() -> None:
+    solo = weighted(1, "", incomplete=True)
+    solo.look(2, Vote(2, -1, 9), 7)
+    solo.look(3, Vote(3, -1, 9), 0)
+    assert (solo.peer.election.round, solo.peer.election.vote) == (7, Vote(1, 0, 0))
+
+
+@pytest.mark.parametrize(("leader", "config", "joins"), [(3, b"", True), (3, b"version=9", False), (4, b"", False)])
+def test_leader_without_a_vote_is_joined_only_as_a_participant_of_the_same_configuration(
+    leader: int, config: bytes, joins: bool
+) -> None:
+    solo, vote = weighted(1, "weight.3=0"), Vote(leader, 0, 1)
+    solo.receive(2, Notification(State.FOLLOWING, vote, 1, config=config))
+    solo.sent.clear()
+    for _ in range(2):
+        solo.receive(leader, Notification(State.LEADING, vote, 1, config=config))
+    assert (solo.dialled, solo.take(leader)) == ([leader] * joins, [])
+    assert [getattr(event, "leader", None) for event in solo.events] == [-1, *[leader] * joins]

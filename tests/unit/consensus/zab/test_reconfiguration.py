@@ -1,10 +1,12 @@
 """The rules of docs/decisions/0043, each on one core."""
 
+from dataclasses import replace
+
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
 
 from quorate.common.environment import MILLISECOND
-from quorate.consensus.zab.configuration import Configuration
+from quorate.consensus.zab.configuration import Address, Configuration
 from quorate.consensus.zab.election import FINALIZE_WAIT
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -32,7 +34,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     ZabSettings,
 )
-from quorate.errors import LocalProtocolError
+from quorate.errors import LocalProtocolError, RemoteProtocolError
 from quorate.verification.explorer.zab_node import configuration_of
 
 OLD = configuration_of((1, 2, 3), version=zxid(1, 1))
@@ -563,3 +565,177 @@ def test_a_member_without_history_that_is_a_quorum_alone_abstains_for_init_limit
     solo.tick(1)
     solo.tick(FINALIZE_WAIT)
     assert solo.role.state == State.LEADING
+
+
+def test_leader_needs_the_old_quorum_until_the_joint_entries_are_committed() -> None:
+    solo = reconfiguring()
+    acknowledge(solo, RECONFIG, 1, 4)
+    for link in (-1, -2):
+        solo.disconnect(link)
+    assert solo.peer.reason == "too few voters are connected"
+
+
+def test_one_acknowledgement_commits_a_reconfig_and_the_entries_after_it() -> None:
+    solo = reconfiguring()
+    acknowledge(solo, RECONFIG + 1, 1, 4)
+    assert solo.applied() == [RECONFIG, RECONFIG + 1]
+    (proposals,) = [message for message in solo.take(-5) if isinstance(message, Proposals)]
+    assert [each.config for each in proposals.entries] == [NEW.text, None]
+
+
+@pytest.mark.parametrize("change", ["port", "host"])
+def test_leader_whose_quorum_address_moves_names_a_connected_successor(change: str) -> None:
+    moved, *others = NEW.servers
+    if change == "port":
+        moved = moved._replace(quorum=Address(moved.quorum.host, 1))
+    solo = reconfiguring(replace(NEW, servers=(moved, *others)))
+    solo.disconnect(-5)
+    if change == "host":
+        solo.peer.moved(solo.now, RECONFIG)
+    acknowledge(solo, RECONFIG, 1, 4)
+    solo.peer.moved(solo.now, RECONFIG)
+    assert (solo.take(-4)[-1], solo.disconnects, solo.peer.leading) == (Activate(RECONFIG, 4), [], False)
+
+
+def test_leader_that_learns_of_its_move_after_the_commit_starts_an_election() -> None:
+    solo = reconfiguring()
+    acknowledge(solo, RECONFIG, 1, 4)
+    solo.peer.moved(solo.now, RECONFIG)
+    assert (solo.peer.leader, solo.peer.learner, solo.peer.reason) == (None, None, "a reconfig has changed the leader")
+
+
+@pytest.mark.parametrize("learners_leave", [False, True])
+def test_removed_leader_takes_no_learner_and_ends_when_its_learners_leave_or_at_a_timeout(learners_leave: bool) -> None:
+    solo = reconfiguring(configuration_of((1, 2, 4), version=RECONFIG))
+    acknowledge(solo, RECONFIG + 1, 2, 4)
+    solo.inform(-6, 6, version=RECONFIG)
+    solo.receive(-6, AckEpoch(0, 0))
+    assert solo.disconnects == [-6]
+    if learners_leave:
+        for sid in (1, 2, 4, 5):
+            assert not solo.dialled
+            solo.disconnect(-sid)
+    else:
+        solo.tick(SYNC_LIMIT * TICK)
+    assert (solo.dialled, solo.peer.reason) == ([4], "a reconfig has changed the leader")
+
+
+def test_follower_that_has_become_an_observer_is_not_in_sync_for_the_next_reconfig() -> None:
+    solo = reconfiguring(configuration_of((2, 3), (1,), version=RECONFIG))
+    acknowledge(solo, RECONFIG + 1, 2)
+    assert solo.peer.leader is not None
+    assert [solo.peer.leader.in_sync(configuration_of((sid, 3))) for sid in (1, 2)] == [False, True]
+
+
+def test_leader_proposes_nothing_after_a_reconfig_whose_zxid_is_too_old() -> None:
+    solo = member(3, OLD.with_version(RECONFIG + 5))
+    solo.lead()
+    join(solo, 1)
+    assert solo.peer.reconfigure(b"", None, NEW) == 0
+    with pytest.raises(LocalProtocolError):
+        solo.peer.propose(b"")
+
+
+def test_leader_moves_past_the_newer_epoch_of_a_former_voter() -> None:
+    solo = member(3)
+    solo.lead()
+    join(solo, 1)
+    solo.inform(-9, 9, accepted_epoch=9, version=OLD.version)
+    assert (solo.peer.leader, solo.peer.replica.accepted_epoch) == (None, 9)
+
+
+def test_joining_member_with_a_more_recent_history_does_not_depose_the_leader() -> None:
+    solo = member(3, pending=NEW.with_version(OLD.version + 1))
+    solo.lead()
+    solo.inform(-9, 9, accepted_epoch=50, version=OLD.version)
+    for sid in (1, 4):
+        solo.inform(-sid, sid, version=OLD.version)
+    solo.persist()
+    solo.receive(-4, AckEpoch(zxid(1, 9), 1))
+    solo.receive(-1, AckEpoch(0, 0))
+    assert solo.peer.epoch == EPOCH
+
+
+@pytest.mark.parametrize(
+    ("reconfigurable", "ours", "theirs"), [(False, OLD.version, 0), (False, 0, OLD.version), (True, first_zxid(1), 0)]
+)
+def test_version_of_a_learner_matters_only_with_reconfigs(reconfigurable: bool, ours: int, theirs: int) -> None:
+    given = ZabSettings(3, OLD.with_version(ours), TICK, INIT_LIMIT, SYNC_LIMIT, reconfigurable=reconfigurable)
+    solo = Solo(3, given=given)
+    solo.lead()
+    solo.inform(-1, 1, version=theirs)
+    solo.persist()
+    solo.receive(-1, AckEpoch(0, 0))
+    assert isinstance(solo.take(-1)[-1], NewLeader)
+
+
+def test_malformed_configuration_is_a_protocol_error() -> None:
+    solo, text = member(1), b"nonsense\nversion=900000001"
+    with pytest.raises(RemoteProtocolError, match="member 2 sent an invalid configuration"):
+        solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=text))
+    solo.follow(3)
+    with pytest.raises(RemoteProtocolError, match="the leader sent an invalid configuration"):
+        solo.receive(-1, LeaderInfo(EPOCH), Diff(0), NewLeader(first_zxid(EPOCH), text))
+
+
+def test_follower_that_stays_after_a_reconfig_needs_an_election_when_it_loses_its_leader() -> None:
+    solo = member(1)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(EPOCH), Diff(0), NewLeader(first_zxid(EPOCH), OLD.with_version(first_zxid(EPOCH)).text))
+    solo.persist()
+    solo.take(-1)
+    solo.receive(-1, UpToDate())
+    solo.persist()
+    assert solo.take(-1) == [Acks(first_zxid(EPOCH), first_zxid(EPOCH))]
+    solo.disconnect(-1)
+    assert (solo.dialled, solo.role.state) == ([3], State.LOOKING)
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "state", "told"),
+    [
+        (OLD.version, 0, State.LOOKING, True),
+        (OLD.version, OLD.version, State.LOOKING, False),
+        (OLD.version, 0, State.FOLLOWING, False),
+        (first_zxid(1), 0, State.LOOKING, False),
+    ],
+)
+def test_only_a_looking_member_that_lacks_a_reconfig_is_told_of_it(
+    ours: int, theirs: int, state: int, told: bool
+) -> None:
+    solo = member(1, OLD.with_version(ours))
+    solo.sent.clear()
+    solo.receive(2, Notification(state, Vote(9, 0, 0), 1, config=NEW.with_version(theirs).text))
+    assert len(solo.take(2)) == told
+
+
+@pytest.mark.parametrize(
+    ("follows", "newer", "round_"), [(False, OLD, 1), (False, configuration_of((1, 2, 4)), 2), (True, OLD, 2)]
+)
+def test_newer_configuration_restarts_the_election_unless_only_its_version_is_new_to_a_looking_member(
+    follows: bool, newer: Configuration, round_: int
+) -> None:
+    solo = member(1)
+    if follows:
+        solo.follow(3)
+    solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=newer.with_version(RECONFIG).text))
+    assert (solo.peer.replica.active.version, solo.peer.election.round) == (RECONFIG, round_)
+    assert (solo.disconnects, solo.peer.learner) == ([-1] * follows, None)
+
+
+@pytest.mark.parametrize("reconfigured", [False, True])
+def test_absent_member_gets_one_vote_per_connection_and_only_after_a_reconfig(reconfigured: bool) -> None:
+    solo = member(3, OLD if reconfigured else OLD.with_version(first_zxid(1)))
+    solo.lead()
+    join(solo, 1)
+    counts = []
+    for pause, reconnects in ((TICK, False), (SYNC_LIMIT * TICK, False), (TICK, False), (TICK, True)):
+        if reconnects:
+            solo.reach(1)
+        solo.reach(1, 2, 9)
+        solo.sent.clear()
+        solo.tick(pause // 2)
+        solo.receive(-1, Ping(0))
+        solo.tick(pause // 2)
+        counts.append((len(solo.take(2)), len(solo.take(9))))
+    assert counts == [(0, 0), (reconfigured, 0), (0, 0), (reconfigured, 0)]

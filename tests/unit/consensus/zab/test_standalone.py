@@ -4,6 +4,7 @@ import pytest
 from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
 from quorate.consensus.contract import NEVER
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import REQUEST, Ping, Service, State, ZabEntry
 from quorate.consensus.zab.replica import (
     Adopt,
@@ -158,3 +159,25 @@ def test_only_durable_batches_and_their_syncs_complete() -> None:
     assert writes == [Append([ZabEntry(1, b"first")], 1), Append([ZabEntry(2, b"second")], 2)]
     core.persisted(1)
     assert core.drain().events == [ZabEntry(1, b"first"), Synced(0, "first")]
+
+
+def test_standalone_server_never_follows_and_has_no_configuration() -> None:
+    core = Standalone(0, [], 1)
+    core.start(0)
+    assert (core.leading, core.following) == (True, False)
+    with pytest.raises(LocalProtocolError, match="no configuration"):
+        core.reconfigure(b"", None, Configuration())
+
+
+def test_nothing_is_served_before_the_start() -> None:
+    core = Standalone(0, [], 1)
+    core.persisted(core.recovering())
+    assert not core.leading
+
+
+def test_held_proposals_wait_for_a_later_drain() -> None:
+    core = Standalone(0, [], 1)
+    core.start(0)
+    core.propose(b"a")
+    assert (core.drain(hold=True).writes, core.open_writes()) == ([], (1, 0))
+    assert (len(core.drain().writes), core.open_writes()) == (1, (0, 1))
