@@ -63,7 +63,9 @@ class Api:
 
     def writable(self, token: str) -> str:
         """Return which of the keys "a" and "b" the token may write."""
-        return "".join(key for key in "ab" if self.text(f"PUT /v1/kv/{key}", None, token) == "200 true")
+        outcomes = {key: self.text(f"PUT /v1/kv/{key}", None, token) for key in "ab"}
+        assert set(outcomes.values()) <= {"200 true", "403 Permission denied"}
+        return "".join(key for key in "ab" if outcomes[key] == "200 true")
 
     def watch(self, path: str, token: str) -> Exchange:
         """Start a blocking query, and wait until it blocks."""
@@ -269,7 +271,7 @@ def test_a_stored_token_cannot_delete_itself(shared: Servers) -> None:
 
 
 def test_a_new_token_cannot_have_the_secret_of_a_static_one() -> None:
-    api = Servers(lambda: AclResolver({SECRET: Authorizer(MANAGEMENT, SECRET)}))
+    api = Servers(lambda: AclResolver({SECRET: Authorizer(MANAGEMENT, SECRET)}, no_tokens().anonymous))
     assert api.text("PUT token", {"SecretID": SECRET}, SECRET) == "500 Invalid Token: SecretID is already in use"
 
 
@@ -416,10 +418,12 @@ def test_a_held_authorizer_loses_its_rules_with_its_token(api: Servers, monkeypa
     api.cluster.world.enter(api.sid, TokenStore, api.servers.catalogs[api.sid], access)
     first, admin = access.resolve(SECRET), access.resolve(ADMIN_SECRET)
     assert (access.resolve(SECRET), admin.restricted) == (first, False)
+    api(f"PUT token/{TOKEN}", {"Policies": [{"Name": "b"}]})
+    assert [first.allows("key", key) for key in "ab"] == [False, True]
     # A member that restores a snapshot may learn in one step that a new token has the ID of a deleted one.
     reused = {"AccessorID": TOKEN, "SecretID": OTHER, "Policies": [api.ids["policy_a"]]}
     api.transact(lambda transaction: transaction.put(TOKENS, TOKEN, reused))
-    assert [one.allows("key", "a") for one in (first, access.resolve(OTHER))] == [False, True]
+    assert [first.allows("key", "b"), access.resolve(OTHER).allows("key", "a")] == [False, True]
     api(f"DELETE token/{ADMIN}")
     assert not admin.allows("key", "a")
 
@@ -429,6 +433,24 @@ def test_two_servers_cannot_give_one_id_or_secret_to_two_tokens() -> None:
     for body in ({"AccessorID": TOKEN}, {"SecretID": SECRET}):
         sent = [api.cluster.send(sid, "PUT", "/v1/acl/token?token=root", body) for sid in (1, 2, 3)]
         assert sorted(api.outcome(one)[:3] for one in sent) == ["200", "500", "500"]
+
+
+@pytest.mark.parametrize(
+    ("path", "body"), [(f"token/{TOKEN}", {"Description": "late"}), ("update", {"ID": SECRET, "Name": "late"})]
+)
+def test_an_update_does_not_revive_a_token_that_another_server_has_just_deleted(path: str, body: object) -> None:
+    api = Servers()
+    api("PUT token", {"AccessorID": TOKEN, "SecretID": SECRET})
+    update = api.cluster.send(api.servers.followers[0], "PUT", f"/v1/acl/{path}?token=root", body)
+    api(f"DELETE token/{TOKEN}")
+    api.outcome(update)
+    assert api.text(f"GET token/{TOKEN}") == "403 ACL not found"
+
+
+def test_a_restarted_server_judges_no_token_before_it_has_loaded_them() -> None:
+    api = Servers()
+    api.servers.restart(api.sid)
+    assert api.text("GET /v1/kv/a?stale", None, SECRET) == "500 No cluster leader"
 
 
 # ---- expiration
@@ -447,6 +469,12 @@ def test_a_token_expires_by_the_wall_clock_and_is_then_deleted() -> None:
     assert [api.text("GET token/self", None, SECRET), api.text(f"GET token/{TOKEN}")] == ["403 ACL not found"] * 2
     assert api.stored_tokens() == [TOKEN]
     api.cluster.until(lambda: not api.stored_tokens(), "the token is deleted", 1)
+
+
+def test_a_server_that_starts_with_an_expired_token_deletes_it(api: Servers) -> None:
+    api.move_clocks(3600)
+    api.cluster.world.enter(api.sid, TokenStore, api.servers.catalogs[api.sid], no_tokens())
+    api.cluster.until(lambda: EXPIRING not in api.stored_tokens(), "the token is deleted", 1)
 
 
 # ---- bootstrap

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from quorate.consul.acl.resolver import ZERO_TIME
-from quorate.consul.acl.rules import Rules
+from quorate.consul.acl.rules import Rule, Rules
 from quorate.consul.endpoints.acl.expiration import format_time, parse_expiration
 from quorate.consul.endpoints.acl.grants import identity_rules, identity_services, parse_grants
 from quorate.consul.errors import HttpError
@@ -58,6 +58,11 @@ def test_identities_of_one_service_apply_wherever_either_does(
 def test_a_templated_policy_without_variables_is_stored_without_them() -> None:
     policies = [{"TemplateName": "builtin/dns"}]
     assert grants(TemplatedPolicies=policies)["TemplatedPolicies"] == policies
+
+
+def test_a_templated_policy_may_grant_a_resource_without_names() -> None:
+    holder = grants(TemplatedPolicies=[{"TemplateName": "builtin/nomad-server"}])
+    assert Rule("acl", "", False, "write") in identity_rules(holder, "dc1")
 
 
 def test_an_identity_may_write_only_its_own_name_and_only_in_its_datacenters() -> None:

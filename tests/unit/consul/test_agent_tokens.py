@@ -91,6 +91,7 @@ def test_a_persistent_token_outlasts_a_restart_until_it_is_emptied() -> None:
     assert agent.restart(PERSISTENT) == "api"
     assert agent.set("default", "") == 200
     assert "token/default_token" not in agent.journal
+    assert agent.reload(PERSISTENT) == "file"
     assert agent.restart(PERSISTENT) == "file"
 
 

@@ -43,6 +43,19 @@ def test_prefix_access_requires_every_rule_below_the_prefix() -> None:
     ]
 
 
+def test_rules_for_other_resource_types_do_not_limit_a_prefix() -> None:
+    assert Rules(parse('node "a" { policy = "deny" }'), allowed=True).allows_prefix("key", "", True)
+
+
+def test_the_list_policy_allows_reading_keys() -> None:
+    assert parse('key_prefix "a" { policy = "list" }') == parse('key_prefix "a" { policy = "read" }')
+
+
+def test_a_rule_without_effect_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    assert parse('misspelled "a" { policy = "deny" }') == []
+    assert "an ACL rule for 'misspelled' has no effect" in caplog.text
+
+
 def test_default_policy_applies_when_no_rule_matches() -> None:
     rules = Rules(parse('key "a" { policy = "read" }'), allowed=True)
     assert [rules.allows(kind, "a", True) for kind in ("key", "node", "operator", "acl")] == [False, True, True, False]
@@ -100,6 +113,10 @@ def test_hex_and_octal_escapes_are_bytes_of_utf_8(name: str) -> None:
         ('\nmesh = "all"', "line 2: mesh: invalid policy 'all', expected read, write or deny"),
         ('key "a" { policy = "all" }', "line 1: key: invalid policy 'all', expected read, write or deny"),
         ('key "a" {\n policies = "read" }', "line 2: expected policy, found policies"),
+        ('key "a" {}', "line 1: expected policy, found nothing"),
+        ('node "a" { policy = "list" }', "line 1: node: invalid policy 'list'"),
+        ('key { policy = "read" }', "line 1: key: expected"),
+        ('{"operator": ["read"]}', "line 1: operator: invalid policy"),
         ('key "a"', "line 1: expected {, found the end"),
         ('key "a" {', "line 1: expected a key or }, found the end"),
         ('key = "read"', 'line 1: key: expected key "name" { policy = "read" }'),

@@ -3,11 +3,12 @@
 from typing import Any
 
 import pytest
-from tests.support.virtual_agents import Agent, Call, Cluster
+from tests.support.virtual_agents import Agent, Call, Cluster, VirtualWorld
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.agent import token_cache
+from quorate.consul.config import AgentConfig
 from quorate.consul.config.model import AclConfig
 from quorate.net.http.message import Pending, Request
 
@@ -200,3 +201,11 @@ def test_a_full_cache_drops_unknown_tokens_first_and_then_the_oldest(monkeypatch
     assert site.read(third) == 200
     assert site.read("unknown") == 403, "the response must not evict itself, or down_policy would apply"
     assert [site.read_at_once(secret) for secret in ("root", site.secret, third)] == [0, 200, 200]
+
+
+@pytest.mark.parametrize(("down_policy", "status"), [("allow", 200), ("deny", 403)])
+def test_an_agent_that_has_never_reached_a_server_applies_its_down_policy(down_policy: str, status: int) -> None:
+    agent = Agent(VirtualWorld(), AgentConfig("a", "id", advertise_addr="10.0.0.1"))
+    agent.config = agent.config._replace(acl=AclConfig(True, down_policy=down_policy), retry_join=(("10.0.0.2", 1),))
+    agent.start()
+    assert agent.request("GET", "/v1/agent/self", token="any").status == status

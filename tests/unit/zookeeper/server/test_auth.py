@@ -5,7 +5,7 @@ from cryptography.x509.oid import NameOID
 from tests.unit.security.test_x509 import certificate
 
 from quorate.zookeeper.config.request_settings import RequestSettings
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
+from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
 from quorate.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
 from quorate.zookeeper.protocol.requests import RequestError
 from quorate.zookeeper.server.auth import (
@@ -264,3 +264,10 @@ def test_addresses_of_other_schemes_are_neither_masked_nor_shortened() -> None:
     assert mask_acl(entries) == entries
     assert user_name(Id("ip", "::1")) == "::1"
     assert ip_identity("not:an:address") == Id("ip", "not:an:address")
+
+
+def test_equal_acls_share_their_memory() -> None:
+    first = intern_acl(acl((READ, "digest", "shared:x")))
+    # The table is cleared when it is full, which can happen at most once here.
+    again = [intern_acl(acl((READ, "digest", name))) for name in ("shared:x", "other:x") * 3]
+    assert (again[2] is again[4], again[4]) == (True, first)
