@@ -15,6 +15,7 @@ from quorate.transactions.errors import (
     ParticipantError,
     VotedNoError,
 )
+from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.participant import Branch, Vote
 from quorate.transactions.protocol.records import Decision
@@ -241,6 +242,67 @@ def test_paused_coordinator_reports_no_heuristic_for_forgotten_transaction() -> 
     assert case.commit() == "committed"
 
 
+def test_commit_that_cannot_be_compared_with_the_log_is_not_reported_as_heuristic() -> None:
+    case = Case()
+
+    def ends_and_fails(method: str) -> None:
+        if method == "commit":
+            case.b.store.end_manually(case.gtid, "rolled back")
+            case.log.down = True
+
+    case.a.hook = ends_and_fails
+    with pytest.raises(NotYetAppliedError, match="or finished so long ago"):
+        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+
+
+def test_manual_rollback_is_reported_although_the_log_has_lost_the_decision() -> None:
+    case = Case()
+
+    def ends_and_loses(method: str) -> None:
+        if method == "commit":
+            case.b.store.end_manually(case.gtid, "rolled back")
+            case.log.kept.clear()
+
+    case.a.hook = ends_and_loses
+    assert case.commit() == "heuristic"
+
+
+def test_error_without_a_message_is_named_by_its_type() -> None:
+    case = Case()
+    case.a.fails["commit"] = OSError()
+    with pytest.raises(NotYetAppliedError, match="OSError"):
+        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+
+
+def test_last_resource_commits_in_one_phase_if_the_others_only_read() -> None:
+    case = Case((Vote.YES, Vote.READ_ONLY))
+    case.parts[0].participant = last = OnePhaseMemory(case.a.store)
+    vars(case.log)["last_resource"] = last
+    assert (case.commit(), case.states()) == ("committed", ("committed", "read only"))
+    assert (last.calls, case.log.calls) == (["one phase"], [])
+
+
+class Limited(Memory):
+    """A participant on a server with one slot for prepared branches."""
+
+    def __init__(self, store: Store) -> None:
+        super().__init__(store)
+        self._slots = Slots("server", 1)
+
+    @property
+    def slots(self) -> Slots:
+        return self._slots
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_only_a_branch_that_writes_takes_a_slot(reads: bool) -> None:
+    case = Case()
+    case.parts[0].participant = limited = Limited(case.a.store)
+    case.parts[0].reads = reads
+    assert case.commit() == "committed"
+    assert limited.slots.acquire_at_once(1) == reads
+
+
 # ---- one phase
 
 
@@ -308,5 +370,22 @@ def test_aborted_outcome_after_long_pause_is_in_doubt() -> None:
             single.one.store.branches[single.gtid.text] = "forgotten"
 
     single.one.hook = pauses
+    with pytest.raises(InDoubtError):
+        single.commit()
+
+
+@pytest.mark.parametrize("rollback_fails", [False, True])
+def test_commit_that_timed_out_during_a_long_pause_is_in_doubt(rollback_fails: bool) -> None:
+    """The branch has committed, and the participant has since deleted the outcome."""
+    single = Single()
+
+    def pauses(method: str) -> None:
+        if method == "one phase":
+            single.world.time += 3600.0
+        else:
+            single.one.store.branches[single.gtid.text] = "forgotten"
+
+    single.one.hook = pauses
+    single.one.fails = {"rollback": LOST} if rollback_fails else {}
     with pytest.raises(InDoubtError):
         single.commit()

@@ -215,9 +215,9 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
             outcome = rolled_back.value if isinstance(rolled_back, Done) else Outcome.UNKNOWN
         if outcome is Outcome.UNKNOWN:
             outcome = yield from _outcome_of(part, until)
-            if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION_SECONDS:
-                # After such a long pause, the participant may report an abort only because it has deleted the outcome.
-                outcome = Outcome.UNKNOWN
+        if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION_SECONDS:
+            # After such a long pause, the participant may report an abort only because it has deleted the outcome.
+            outcome = Outcome.UNKNOWN
         if outcome is Outcome.COMMITTED:
             return
         if outcome is Outcome.ABORTED:
