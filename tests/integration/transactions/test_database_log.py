@@ -20,7 +20,7 @@ from tests.support.decisions import drop_database_logs, stored_records
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
-from quorate.transactions.database_log.losses import PERHAPS_LOST
+from quorate.transactions.database_log.losses import LOST, PERHAPS_LOST, LossCheck
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -203,6 +203,71 @@ def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> 
         assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
         coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
         assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
+
+
+@pytest.mark.parametrize(
+    ("took_part", "aborted", "lost"), [(True, False, True), (False, False, False), (False, True, True)]
+)
+def test_coordinator_restores_its_commit_that_the_log_has_lost(
+    bank: Bank, took_part: bool, aborted: bool, lost: bool
+) -> None:
+    """A restored decision is a loss only if the log's database had a branch, or if recovery has aborted meanwhile."""
+    with coordinator_in(bank, "orders") as coordinator:
+        with coordinator.transaction() as tx:
+            run(tx.enlist("orders", read_only=not took_part), OUT if took_part else "select 1")
+            run(tx.enlist("stock"), IN)
+        bank.pg_run("delete from quorate_decisions")
+        if aborted:
+            assert abort(coordinator, tx.gtid).decision is Decision.ABORT
+        check = LossCheck(coordinator.engine.log, coordinator.engine.space)
+        assert [gtid.text for gtid in coordinator.executor.run(check.own_commits())] == [tx.gtid]
+        (record,) = stored_records(coordinator)
+        assert record.decision is (Decision.ABORT if aborted else Decision.COMMIT)
+        assert record.heuristic == ({"orders": LOST} if lost else {})
+        assert coordinator.executor.run(check.own_commits()) == []
+
+
+def test_late_note_of_the_coordinator_does_not_replace_an_abort(bank: Bank) -> None:
+    """The log has lost the commit, and recovery has aborted. A commit in its place would hide the loss."""
+    with coordinator_in(bank, "orders") as coordinator:
+        with coordinator.transaction() as tx:
+            move(tx)
+        (record,) = stored_records(coordinator)
+        bank.pg_run("delete from quorate_decisions")
+        abort(coordinator, tx.gtid)
+        coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
+        assert coordinator.sweep().unresolved == [(tx.gtid, "orders", LOST)]
+        assert stored_records(coordinator)[0].decision is Decision.ABORT
+
+
+def test_late_note_of_a_lost_abort_does_not_replace_a_commit(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as coordinator:
+        with coordinator.transaction() as tx:
+            move(tx)
+        (record,) = stored_records(coordinator)
+        note = DecisionRecord(record.gtid, Decision.ABORT, [], record.at, "recovery", done=True)
+        coordinator.executor.run(coordinator.engine.log.amend([note]))
+        assert stored_records(coordinator)[0].decision is Decision.COMMIT
+
+
+def test_emptied_log_is_an_error_and_is_then_set_up_again(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as coordinator:
+        log = coordinator.engine.log
+        coordinator.executor.run(log.horizon())
+        bank.pg_run("delete from quorate_registers")
+        with pytest.raises(QuorateError, match="orders: the decision log was emptied"):
+            coordinator.executor.run(log.horizon())
+        assert coordinator.executor.run(log.horizon()) < 1
+
+
+def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as coordinator:
+        for _ in range(2):
+            with coordinator.transaction() as tx:
+                move(tx)
+        bank.pg_run(f"update quorate_decisions set record = '{{}}' where gtid = '{tx.gtid}'")
+        assert len(stored_records(coordinator)) == 1
+        assert [line.partition(":")[0] for line in coordinator.engine.log.unreadable] == [tx.gtid]
 
 
 def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) -> None:
