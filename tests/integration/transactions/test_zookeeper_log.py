@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
-from kazoo.security import make_digest_acl
+from kazoo.security import make_acl, make_digest_acl
 from tests.support.bank import TRANSACTION_TIMEOUT
 from tests.support.clusters import running_ensemble
 from tests.support.ensembles import THEIRS_IN_COMPAT
@@ -31,7 +31,8 @@ from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs import zookeeper
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.flow import invoke
-from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, amended
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
 from quorate.zookeeper.protocol.constants import Op
 
@@ -316,3 +317,55 @@ def test_address_works_without_kazoo(ensemble: str, space: str) -> None:
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout == "committed\n"
+
+
+def settled(log: ZooKeeperLog, space: str) -> DecisionRecord:
+    """Store a finished decision, which the next listing moves to the archive."""
+    record = amended(commit(gtid_of(space)), done=True)
+    do(log, "decide", commit(record.gtid))
+    do(log, "amend", [record])
+    return record
+
+
+def test_record_is_not_archived_if_it_is_forgotten_or_changed_during_the_listing(ensemble: str, space: str) -> None:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
+        forgotten, reopened, changed = (settled(log, space) for _ in range(3))
+        do(log, "forget", [forgotten.gtid], 0.0)
+        do(log, "amend", [amended(reopened, heuristic={"a": "aborted"})])
+        do(log, "amend", [amended(changed, branches=[Branch(changed.gtid, "b")])])
+        do(log, "_archive", [(record, 1) for record in (forgotten, reopened, changed)])
+        assert [record.gtid for record in do(log, "records")] == [reopened.gtid]
+        assert [len(record.branches) for record in do(log, "finished", "", 10)] == [1]
+
+
+def test_archived_record_that_is_reopened_is_listed_once_and_keeps_all_notes(ensemble: str, space: str) -> None:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
+        record = settled(log, space)
+        do(log, "records")
+        do(log, "amend", [amended(record, branches=[Branch(record.gtid, "b")])])
+        assert [len(each.branches) for each in do(log, "finished", "", 10)] == [1]
+        reopened = amended(record, heuristic={"a": "aborted"})
+        do(log, "amend", [reopened])
+        assert (len(do(log, "records")), do(log, "finished", "", 10)) == (1, [])
+        do(log, "amend", [amended(reopened, resolved=Resolution("operator", BEGAN, "repaired"))])
+        (archived,) = do(log, "finished", "", 10)
+        assert (archived.heuristic, len(archived.branches)) == ({"a": "aborted"}, 1)
+
+
+def test_amendment_of_a_forgotten_record_does_not_bring_it_back(ensemble: str, space: str) -> None:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
+        record = settled(log, space)
+        do(log, "forget", [record.gtid], 0.0)
+        do(log, "amend", [amended(record, heuristic={"a": "aborted"})])
+        assert do(log, "read", record.gtid) is None
+
+
+@pytest.mark.parametrize(("method", "error"), [("records", "cannot be read"), ("amend", "cannot be changed")])
+def test_record_that_an_acl_protects_is_an_error_and_not_skipped(
+    ensemble: str, space: str, method: str, error: str
+) -> None:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log, connected(ensemble) as client:
+        record = settled(log, space)
+        client.set_acls(log._path(record.gtid), [make_acl("world", "anyone", read=method == "amend", admin=False)])
+        with pytest.raises(EnsembleError, match=error):
+            do(log, method, *([[record]] if method == "amend" else []))

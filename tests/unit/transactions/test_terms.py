@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.transactions.memory import Memory, MemoryLog, Store, World
 
-from quorate.errors import UsageError
+from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.gtid import Gtid, new
@@ -180,3 +180,26 @@ def test_register_keeps_its_latest_terms(scene: Scene) -> None:
         scene.restart()
         gtids.append(scene.prepared())
     assert [gtid for gtid in gtids if not scene.world.run(terms.knows(scene.log, gtid))] == gtids[:1]
+
+
+def test_transaction_without_a_term_needs_no_register(scene: Scene) -> None:
+    gtid = scene.world.gtid()
+    assert (scene.terms.covers(gtid), scene.world.run(terms.knows(scene.log, gtid))) == (True, True)
+
+
+def test_lost_term_covers_no_transaction_and_is_reported_once(scene: Scene) -> None:
+    earlier = scene.prepared()
+    scene.log.stored_registers.clear()
+    scene.world.time += EXTENSION_SECONDS + 1
+    later = new("unit", scene.world.time, 5.0, 99, earlier.term)
+    for gtid in (later, earlier):
+        with pytest.raises(TermLostError):
+            scene.world.run(scene.terms.extend(gtid))
+    assert len(scene.lost) == 1
+
+
+def test_invalid_register_is_an_error_that_names_it(scene: Scene) -> None:
+    gtid = scene.prepared()
+    assert scene.log.write_register(terms.OWNER, gtid.term[:2], 1, b"[]")
+    with pytest.raises(RemoteProtocolError, match=f"the register {terms.OWNER}/{gtid.term[:2]} "):
+        scene.world.run(terms.knows(scene.log, gtid))
