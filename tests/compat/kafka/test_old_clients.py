@@ -260,7 +260,7 @@ def test_topic_administration(client: Client, broker: Broker) -> None:
     wait_until(lambda: broker.fetch(topic)["error_code"] == 3, TIMEOUT_S, "the topic is unknown")
 
 
-@clients("kafkajs-2.2.4", "java-3.9", able=lambda has: has.group_admin)
+@clients("kafkajs-2.2.4", "sarama-1.38.1", "java-3.9", able=lambda has: has.group_admin)
 def test_group_administration(client: Client, broker: Broker) -> None:
     topic = group = broker.new_topic()
     client.run("produce", topic, "none", "one")

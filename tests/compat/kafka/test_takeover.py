@@ -60,6 +60,13 @@ def write(bootstrap: str, values: range) -> None:
     assert failures == []
 
 
+def stop_apache(cluster: Cluster) -> None:
+    """Stop all nodes. The last one is killed, because its controlled shutdown would wait for a quorum."""
+    for node in cluster.nodes[:-1]:
+        node.stop()
+    cluster.nodes[-1].kill()
+
+
 def export(node: Node, status: int) -> str:
     """Run ``quorate kafka --export``, check that it exits with ``status``, and return its output."""
     command = [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)]
@@ -77,8 +84,7 @@ def test_migration_from_apache_kafka(tmp_path: Path) -> None:
         before.wait_for_topic("kept")
         write(before.bootstrap, range(RECORDS))
         first = read(before.bootstrap, "readers", READ)
-        for node in before.nodes:
-            node.stop()
+        stop_apache(before)
     with Cluster(OURS, tmp_path, 3) as after:
         second = read(after.bootstrap, "readers", RECORDS - READ)
         assert [int(value) for value in first + second] == list(range(RECORDS))
@@ -108,6 +114,7 @@ def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
     values = {
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS",
+        "offsets.topic.num.partitions": "3",
     }
     topics = {f"many{number}": 3 for number in range(5)}
     user = UserScramCredentialUpsertion("alice", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), b"secret")
@@ -168,8 +175,7 @@ def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
         second = read(apache.bootstrap, "readers", RECORDS - READ)
         assert [int(value) for value in first + second] == list(range(RECORDS))
         write(apache.bootstrap, range(RECORDS, RECORDS + 10))
-        for node in apache.nodes:
-            node.stop()
+        stop_apache(apache)
     with Cluster(OURS, tmp_path, 3, values) as after:
         check_metadata(after)
         assert [int(value) for value in read(after.bootstrap, "readers", 10)] == list(range(RECORDS, RECORDS + 10))

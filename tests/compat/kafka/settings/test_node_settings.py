@@ -32,7 +32,7 @@ from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
 pytestmark = pytest.mark.parametrize(
     ("kind", "controllers"),
     [
-        pytest.param(OURS, 0, marks=pytest.mark.soak),
+        (OURS, 0),
         (OURS, 1),
         pytest.param(
             APACHE, 1, marks=[pytest.mark.soak, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
