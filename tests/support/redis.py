@@ -399,7 +399,8 @@ class Fleet:
         self.close()
 
     def start(self) -> None:
-        for nodes in (self.servers, self.sentinels):
+        # A replica that finds no master tries again after a second. A sentinel that misses it waits for ten seconds.
+        for nodes in (self.servers[:1], self.servers[1:], self.sentinels):
             for node in nodes:
                 node.start(wait=False)
             for node in nodes:

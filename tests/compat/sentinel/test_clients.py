@@ -1,7 +1,7 @@
 """Unmodified clients find their master through Quorate sentinels across a planned switchover and a crash.
 
 The clients are redis-py (blocking and asyncio), go-redis, ioredis and Jedis. Each is a separate process that writes
-continuously (see clients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows how many
+every millisecond (see clients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows how many
 writes they lose with redis-sentinel.
 """
 

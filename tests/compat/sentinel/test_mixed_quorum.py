@@ -45,8 +45,14 @@ def wait_for_agreement(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize(
     ("kinds", "leader"),
-    [(ONE_OF_OURS, 0), (ONE_OF_OURS, 1), (TWO_OF_OURS, 0), (TWO_OF_OURS, 2), (ONE_OF_EACH, 0), (ONE_OF_EACH, 2)],
-    ids=["1+2-ours-leads", "1+2-theirs-leads", "2+1-ours-leads", "2+1-theirs-leads", "each-ours-leads", "valkey-leads"],
+    [
+        pytest.param(ONE_OF_OURS, 0, id="1+2-ours-leads"),
+        pytest.param(ONE_OF_OURS, 1, id="1+2-theirs-leads", marks=pytest.mark.soak),
+        pytest.param(TWO_OF_OURS, 0, id="2+1-ours-leads", marks=pytest.mark.soak),
+        pytest.param(TWO_OF_OURS, 2, id="2+1-theirs-leads"),
+        pytest.param(ONE_OF_EACH, 0, id="each-ours-leads", marks=pytest.mark.soak),
+        pytest.param(ONE_OF_EACH, 2, id="valkey-leads", marks=pytest.mark.soak),
+    ],
 )
 def test_chosen_sentinel_leads_the_failover(kinds: Sequence[str], leader: int, tmp_path: Path) -> None:
     """Only the chosen sentinel can reach ODOWN, so it is the only candidate. The others must vote for it and follow."""
@@ -74,7 +80,11 @@ def test_chosen_sentinel_leads_the_failover(kinds: Sequence[str], leader: int, t
         wait_for_agreement(fleet)
 
 
-@pytest.mark.parametrize("kinds", [ONE_OF_OURS, TWO_OF_OURS, ONE_OF_EACH], ids=["1+2", "2+1", "each"])
+@pytest.mark.parametrize(
+    "kinds",
+    [pytest.param(ONE_OF_OURS, marks=pytest.mark.soak), pytest.param(TWO_OF_OURS, marks=pytest.mark.soak), ONE_OF_EACH],
+    ids=["1+2", "2+1", "each"],
+)
 def test_every_sentinel_can_lead(kinds: Sequence[str], tmp_path: Path) -> None:
     """All sentinels detect a crash at once and converge on one master and epoch. Then each leads a manual failover."""
     with Fleet(tmp_path, kinds, down_after_ms=2000) as fleet:

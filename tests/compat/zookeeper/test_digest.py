@@ -232,7 +232,7 @@ def contents(tree: DataTree) -> dict[str, tuple[object, ...]]:
     return {path: tuple(getattr(node, name) for name in fields) for path, node in tree.nodes.items()}
 
 
-class Recording(NamedTuple):
+class ApacheState(NamedTuple):
     """The server's files and state after :func:`exercise`."""
 
     folder: Path
@@ -244,7 +244,7 @@ class Recording(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
+def state(tmp_path_factory: pytest.TempPathFactory) -> ApacheState:
     apache = Apache(tmp_path_factory.mktemp("apache") / "data")
     with apache:
         with Connected(apache) as client:
@@ -263,28 +263,28 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
             children[path] = sorted(client.get_children(path))
             waiting += [path.rstrip("/") + "/" + name for name in children[path]]
         metrics = apache.metrics()
-    return Recording(apache.files, txns, stats, children, metrics)
+    return ApacheState(apache.files, txns, stats, children, metrics)
 
 
-def test_log_holds_every_kind_of_transaction(recording: Recording) -> None:
+def test_log_holds_every_kind_of_transaction(state: ApacheState) -> None:
     """The other tests rely on this coverage. Each transaction must also re-encode to its original bytes."""
-    parts = [part for txn in recording.txns if isinstance(txn.record, Multi) for part in txn.record.parts]
-    kinds = {txn.record.op for txn in recording.txns} | {part.op for part in parts}
+    parts = [part for txn in state.txns if isinstance(txn.record, Multi) for part in txn.record.parts]
+    kinds = {txn.record.op for txn in state.txns} | {part.op for part in parts}
     expected = {Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL, Op.DELETE, Op.SET_DATA, Op.SET_ACL}
     expected |= {Op.MULTI, Op.CHECK, Op.ERROR, Op.CREATE_SESSION, Op.CLOSE_SESSION}
     assert not expected - kinds
-    for entry, txn in zip(logged_bytes(recording.folder), recording.txns, strict=False):
+    for entry, txn in zip(logged_bytes(state.folder), state.txns, strict=False):
         assert txn.pack() == entry
 
 
-def test_digest_of_every_transaction(recording: Recording) -> None:
-    assert replay(DataTree(), recording.txns) > 30
+def test_digest_of_every_transaction(state: ApacheState) -> None:
+    assert replay(DataTree(), state.txns) > 30
 
 
-def test_snapshot_loads_as_the_replayed_tree(recording: Recording) -> None:
+def test_snapshot_loads_as_the_replayed_tree(state: ApacheState) -> None:
     tree = DataTree()
-    replay(tree, recording.txns)
-    snapshot = max(recording.folder.glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
+    replay(tree, state.txns)
+    snapshot = max(state.folder.glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
     loaded = load_snapshot_file(snapshot.read_bytes(), str(snapshot))
     assert loaded.last_zxid == tree.last_zxid
     assert loaded.snapshot_digest == (tree.last_zxid, tree.digest)
@@ -298,24 +298,24 @@ def test_snapshot_loads_as_the_replayed_tree(recording: Recording) -> None:
     assert loaded.data_size == tree.data_size
 
 
-def test_stat_of_every_node(recording: Recording) -> None:
+def test_stat_of_every_node(state: ApacheState) -> None:
     tree = DataTree()
-    replay(tree, recording.txns)
-    assert {path: node.stat() for path, node in tree.nodes.items()} == recording.stats
+    replay(tree, state.txns)
+    assert {path: node.stat() for path, node in tree.nodes.items()} == state.stats
 
 
-def test_children_and_counts(recording: Recording) -> None:
+def test_children_and_counts(state: ApacheState) -> None:
     tree = DataTree()
-    replay(tree, recording.txns)
-    assert {path: sorted(node.children or ()) for path, node in tree.nodes.items()} == recording.children
-    assert int(recording.metrics["zk_znode_count"]) == tree.node_count
-    assert int(recording.metrics["zk_ephemerals_count"]) == tree.ephemeral_count == 0
+    replay(tree, state.txns)
+    assert {path: sorted(node.children or ()) for path, node in tree.nodes.items()} == state.children
+    assert int(state.metrics["zk_znode_count"]) == tree.node_count
+    assert int(state.metrics["zk_ephemerals_count"]) == tree.ephemeral_count == 0
 
 
-def test_apache_starts_from_quorate_snapshot(recording: Recording, tmp_path: Path) -> None:
+def test_apache_starts_from_quorate_snapshot(state: ApacheState, tmp_path: Path) -> None:
     """Apache continues from the snapshot: its new digests match Quorate's, and it reports no mismatch."""
     tree = DataTree()
-    replay(tree, recording.txns)
+    replay(tree, state.txns)
     apache = Apache(tmp_path / "data")
     apache.files.mkdir(parents=True)
     (apache.files / f"snapshot.{tree.last_zxid:x}").write_bytes(b"".join(snapshot_file(tree)))

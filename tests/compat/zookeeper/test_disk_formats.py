@@ -145,6 +145,7 @@ def test_quorate_recovers_directory_of_killed_apache(tmp_path: Path) -> None:
     assert (found.accepted_epoch, found.current_epoch) == (0, 0)
 
 
+@pytest.mark.soak
 def test_quorate_recovers_apache_snapshots(tmp_path: Path) -> None:
     folder = tmp_path / "apache"
     with apache(folder, **{"zookeeper.snapCount": "20"}) as (client, _):
@@ -182,7 +183,9 @@ def write_directory(folder: Path, snapshot_after: int) -> dict[str, bytes]:
         return in_tree({path: node.data for path, node in tree.nodes.items()})
 
 
-@pytest.mark.parametrize("snapshot_after", [0, 25, 62])
+@pytest.mark.parametrize(
+    "snapshot_after", [pytest.param(0, marks=pytest.mark.soak), 25, pytest.param(62, marks=pytest.mark.soak)]
+)
 def test_apache_starts_on_quorate_directory(tmp_path: Path, snapshot_after: int) -> None:
     folder = tmp_path / "ours"
     expected = write_directory(folder, snapshot_after)

@@ -7,7 +7,7 @@ from hashlib import sha1
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.processes import four_letter_word
 from tests.support.zookeeper_wire import RawClient, create_body, multi_body, path_version_body
 
@@ -22,7 +22,7 @@ _SETTINGS = {
 }
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     properties = {
         "zookeeper.DigestAuthenticationProvider.superDigest": _DIGEST,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.processes import wait_until
 
 NODES = {f"n{number}": b"data of %d" % number for number in range(10)}
@@ -59,7 +59,14 @@ def seeded(snapshot: Path, kinds: list[str], folder: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize(
-    ("kind", "compression"), [(OURS, ""), (THEIRS, ""), (OURS, "gz"), (OURS, "snappy"), (THEIRS, "snappy")]
+    ("kind", "compression"),
+    [
+        pytest.param(OURS, "", marks=pytest.mark.soak),
+        pytest.param(THEIRS, "", marks=pytest.mark.soak),
+        (OURS, "gz"),
+        pytest.param(OURS, "snappy", marks=pytest.mark.soak),
+        (THEIRS, "snappy"),
+    ],
 )
 def test_snapshot_is_current_after_start(kind: str, compression: str, tmp_path: Path) -> None:
     """The new server is the other implementation, and its configuration does not name the compression method."""
@@ -74,7 +81,7 @@ def test_snapshot_is_current_after_start(kind: str, compression: str, tmp_path: 
     assert seeded(snapshot, [other], tmp_path / "new") == NODES
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 def test_snapshot_is_current_after_election(kind: str, tmp_path: Path) -> None:
     with Ensemble([kind] * 3, tmp_path / "old") as old:
         last = create(old)

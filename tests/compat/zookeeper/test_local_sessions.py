@@ -2,10 +2,12 @@
 
 import struct
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import pytest
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS, call, start
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import metrics
 from tests.support.zookeeper_wire import (
@@ -25,18 +27,30 @@ LOCAL = {**SETTINGS, "localSessionsEnabled": "true", "maxSessionTimeout": "60000
 READ_ONLY = {"readonlymode.enabled": "true"}
 PAIRS = [(OURS, OURS), (THEIRS, THEIRS), (OURS, THEIRS), (THEIRS, OURS)]
 """The kinds of the follower and of the leader."""
+MIXED_IN_CI = [pytest.param(pair, marks=pytest.mark.soak if pair[0] == pair[1] else ()) for pair in PAIRS]
+OURS_IN_CI = [pytest.param(pair, marks=pytest.mark.soak if THEIRS in pair else ()) for pair in PAIRS]
 
 
-@pytest.fixture(scope="module", params=PAIRS, ids="-follows-".join)
+@pytest.fixture(scope="module", params=MIXED_IN_CI, ids="-follows-".join)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    """Two of three members. The second leads, because it has the greater id."""
+    with _running(request.param, tmp_path_factory.mktemp("local")) as members:
+        yield members
+
+
+@pytest.fixture(params=OURS_IN_CI, ids="-follows-".join)
+def own_ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Ensemble]:
+    """An ensemble for a test that replaces the leader."""
+    with _running(request.param, tmp_path) as members:
+        yield members
+
+
+@contextmanager
+def _running(kinds: tuple[str, str], folder: Path) -> Iterator[Ensemble]:
+    """Run two of three members. The second leads, because it has the greater id."""
     settings = {**LOCAL, **READ_ONLY, "localSessionsUpgradingEnabled": "true"}
-    members = Ensemble([*request.param, OURS], tmp_path_factory.mktemp("local"), settings, properties=READ_ONLY)
-    try:
+    with closing(Ensemble([*kinds, OURS], folder, settings, properties=READ_ONLY)) as members:
         _form(members)
         yield members
-    finally:
-        members.close()
 
 
 def _form(ensemble: Ensemble) -> None:
@@ -123,9 +137,8 @@ def test_silent_sessions_expire(ensemble: Ensemble, home: int) -> None:
         assert _synced(observer) == before + 1
 
 
-def test_a_member_without_a_quorum_serves_read_only_clients(ensemble: Ensemble) -> None:
-    """This test is the last one, because it replaces the leader."""
-    member, leader, spare = ensemble.members
+def test_a_member_without_a_quorum_serves_read_only_clients(own_ensemble: Ensemble) -> None:
+    member, leader, spare = own_ensemble.members
     with _connect(member) as local, _connect(member) as upgraded:
         call(upgraded, Op.CREATE, create_body("/kept", b"data", flags=EPHEMERAL))
         last = _synced(local)
@@ -144,8 +157,8 @@ def test_a_member_without_a_quorum_serves_read_only_clients(ensemble: Ensemble) 
     with _resume(member, local, read_only=True) as expired:
         assert expired.handshake.timeout == 0
 
-    with _connect(member, read_only=True) as closing:
-        call(closing, Op.CLOSE_SESSION, b"")
+    with _connect(member, read_only=True) as leaving:
+        call(leaving, Op.CLOSE_SESSION, b"")
     with _connect(member, read_only=True) as client:
         assert client.read_only
         for op, body in (
@@ -169,7 +182,7 @@ def test_a_member_without_a_quorum_serves_read_only_clients(ensemble: Ensemble) 
         call(resumed, Op.EXISTS, path_watch_body("/kept"))
 
 
-@pytest.mark.parametrize("kinds", PAIRS[2:], ids="-follows-".join)
+@pytest.mark.parametrize("kinds", OURS_IN_CI, ids="-follows-".join)
 def test_without_upgrading_a_local_session_creates_no_ephemeral_node(
     kinds: tuple[str, str], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -190,7 +203,7 @@ def test_without_upgrading_a_local_session_creates_no_ephemeral_node(
         ensemble.close()
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 def test_a_read_only_member_that_missed_an_upgrade_expires_only_an_unaware_client(
     kind: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

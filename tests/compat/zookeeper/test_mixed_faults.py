@@ -63,10 +63,10 @@ def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
 @pytest.mark.parametrize(
     ("survivors", "old", "writes", "log_line"),
     [
-        pytest.param(THEIRS_3_8, OURS, False, TRUNCATED, id="ours-rejoins-theirs"),
+        pytest.param(THEIRS_3_8, OURS, False, TRUNCATED, id="ours-rejoins-theirs", marks=pytest.mark.soak),
         pytest.param(THEIRS, OURS, True, REPLACED, id="ours-rejoins-theirs-in-a-later-epoch"),
-        pytest.param(OURS, THEIRS, False, TRUNC, id="theirs-rejoins-ours"),
-        pytest.param(OURS, THEIRS_3_8, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch"),
+        pytest.param(OURS, THEIRS, False, TRUNC, id="theirs-rejoins-ours", marks=pytest.mark.soak),
+        pytest.param(OURS, THEIRS_3_8, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch", marks=pytest.mark.soak),
         pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch"),
     ],
 )
@@ -112,8 +112,9 @@ def becomes(read: Callable[[], Any], value: object, what: str) -> None:
     wait_until(lambda: bool(read() == value), TIMEOUT, what)
 
 
-def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path) -> None:
-    """The client moves between Apache and Quorate several times and keeps its session, ephemeral node and watch."""
+@pytest.mark.parametrize("rounds", [2, pytest.param(5, marks=pytest.mark.soak)])
+def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path, rounds: int) -> None:
+    """The client moves between Apache and Quorate, and keeps its session, ephemeral node and watch."""
     with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:
         ensemble.start()
         client = KazooClient(ensemble.addresses, timeout=10.0, randomize_hosts=False)
@@ -125,7 +126,7 @@ def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path) -> None:
             seen: list[bytes] = []
             client.DataWatch("/seen", lambda data, _stat: seen.append(data))
             kinds: list[str] = []
-            for round_ in range(5):
+            for round_ in range(rounds):
                 wait_until(lambda: holder(ensemble, session) is not None, TIMEOUT, "connected")
                 member = holder(ensemble, session)
                 assert member is not None

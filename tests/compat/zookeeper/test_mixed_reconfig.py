@@ -27,7 +27,7 @@ from tests.compat.zookeeper.dynamic_ensemble import (
     sids,
 )
 from tests.compat.zookeeper.mixed_ensemble import call, start, write
-from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble
 from tests.support.processes import four_letter_word, free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import is_event, path_watch_body
@@ -49,7 +49,7 @@ class Cast:
         self.pair = (self.twin, self.extra)
 
 
-@pytest.fixture(params=[THEIRS, THEIRS_3_8])
+@pytest.fixture(params=[THEIRS, pytest.param(THEIRS_3_8, marks=pytest.mark.soak)])
 def ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DynamicEnsemble]:
     """Apache prints these ids in the order 32, 2, 19, 4, and sorts their lines as 19, 2, 32, 4."""
     kinds = {2: request.param, 4: OURS, 19: request.param, 32: OURS}
@@ -228,7 +228,7 @@ def swap_programs_with_a_pending_change(ensemble: DynamicEnsemble) -> None:
     assert len(ensemble.settle(before.version).lines) == len(before.lines) + 1
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 @pytest.mark.parametrize(("enabled", "code"), [("true", Code.UNIMPLEMENTED), ("false", Code.RECONFIG_DISABLED)])
 def test_a_standalone_server_refuses(tmp_path: Path, kind: str, enabled: str, code: Code) -> None:
     with Ensemble([kind], tmp_path, {**SETTINGS, "reconfigEnabled": enabled}) as ensemble:

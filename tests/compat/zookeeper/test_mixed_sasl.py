@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 from tests.integration.zookeeper.sasl_ensemble import java_login
-from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.matrices import sliced
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -43,7 +44,9 @@ def create(member: Member, path: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "kinds", [[OURS, OURS, THEIRS_3_8], [THEIRS, OURS, OURS]], ids=["Apache leads", "Quorate leads"]
+    "kinds",
+    [[OURS, OURS, THEIRS_3_8], pytest.param([THEIRS, OURS, OURS], marks=pytest.mark.soak)],
+    ids=["Apache leads", "Quorate leads"],
 )
 def test_members_authenticate_each_other(tmp_path: Path, kinds: list[str]) -> None:
     with with_logins(kinds, tmp_path, ENABLED, LEARNER, SERVER) as ensemble:
@@ -62,8 +65,7 @@ def test_members_authenticate_each_other(tmp_path: Path, kinds: list[str]) -> No
         assert_equal_trees(ensemble)
 
 
-@pytest.mark.parametrize("outsider", [OURS, THEIRS])
-@pytest.mark.parametrize("password", ["", "another"])
+@sliced(outsider=[OURS, THEIRS], password=["", "another"])
 def test_member_without_password_is_rejected(tmp_path: Path, outsider: str, password: str) -> None:
     """The member is accepted neither as a follower nor, despite its highest sid, as a leader."""
     ensemble = with_logins([OURS, THEIRS, outsider], tmp_path, ENABLED, LEARNER, SERVER)
@@ -90,9 +92,10 @@ def test_member_without_password_is_rejected(tmp_path: Path, outsider: str, pass
         ensemble.close()
 
 
-def test_sasl_is_enabled_by_rolling_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
+def test_sasl_is_enabled_by_rolling_restart(tmp_path: Path, kind: str) -> None:
     """The members are restarted one at a time, as in Apache's guide, while the others keep serving."""
-    with with_logins([OURS, OURS, THEIRS], tmp_path) as ensemble:
+    with with_logins([OURS, OURS, kind], tmp_path) as ensemble:
         for step, switches in enumerate([(ENABLED,), (ENABLED, LEARNER), (ENABLED, LEARNER, SERVER)]):
             for member in ensemble.members:
                 member.stop()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import trustme
-from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
@@ -33,7 +33,11 @@ def create(member: Member, path: str) -> None:
         assert client.call(Op.CREATE, create_body(path, b"x" * 500_000))[-1].err == 0
 
 
-@pytest.mark.parametrize("kinds", [[OURS, THEIRS], [THEIRS_3_8, OURS]], ids=["Apache leads", "Quorate leads"])
+@pytest.mark.parametrize(
+    "kinds",
+    [pytest.param([OURS, THEIRS], marks=pytest.mark.soak), [THEIRS_3_8, OURS]],
+    ids=["Apache leads", "Quorate leads"],
+)
 def test_each_follows_the_other(tmp_path: Path, kinds: list[str]) -> None:
     with secured(kinds, tmp_path, trustme.CA()) as ensemble:
         # With equal histories the highest sid wins.
@@ -48,7 +52,7 @@ def test_each_follows_the_other(tmp_path: Path, kinds: list[str]) -> None:
         assert_equal_trees(ensemble)
 
 
-@pytest.mark.parametrize("first", [OURS, THEIRS], ids=["Quorate dials with TLS", "Apache dials with TLS"])
+@pytest.mark.parametrize("first", THEIRS_IN_SOAK, ids=["Quorate dials with TLS", "Apache dials with TLS"])
 def test_port_unification_allows_rolling_migration_to_tls(tmp_path: Path, first: str) -> None:
     """Midway through the migration, only one member dials with TLS, and both accept TLS and plain text."""
     with_tls, without = first, THEIRS if first == OURS else OURS

@@ -67,7 +67,7 @@ def shown_addresses(member: Member, hosts: list[str]) -> dict[str, Any]:
     return shown
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", [pytest.param(OURS, marks=pytest.mark.soak), THEIRS])
 def test_ensemble_survives_the_loss_of_a_network(tmp_path: Path, kind: str) -> None:
     """Member 2 is of ``kind``, so it both dials back and is dialled back."""
     with network_or_skip(3) as network:

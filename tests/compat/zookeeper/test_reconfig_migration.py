@@ -58,17 +58,26 @@ def refuse_what_could_be_standalone(ensemble: DynamicEnsemble) -> None:
     assert_refused(ensemble, one, cases)
 
 
-@pytest.mark.parametrize("apache", [THEIRS, pytest.param(THEIRS_3_8, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    ("apache", "back"),
+    [
+        (THEIRS, False),
+        pytest.param(THEIRS, True, marks=pytest.mark.soak),
+        pytest.param(THEIRS_3_8, True, marks=pytest.mark.soak),
+    ],
+)
 @pytest.mark.timeout(900)
-def test_three_apache_members_become_quorate_members_and_back(tmp_path: Path, apache: str) -> None:
+def test_three_apache_members_become_quorate_members_and_back(tmp_path: Path, apache: str, back: bool) -> None:
     kinds = dict(enumerate([apache] * 3 + [OURS] * 3 + [apache] * 3, 1))
     with closing(DynamicEnsemble(kinds, tmp_path)) as ensemble:
         ensemble.found(*ensemble.members[:3])
         ensemble.settle()
         with writers(ensemble) as load:
-            for new in (ensemble.members[3:6], ensemble.members[6:]):
-                refuse_what_could_be_standalone(ensemble)
-                replace_one_by_one(ensemble, new, load)
+            refuse_what_could_be_standalone(ensemble)
+            replace_one_by_one(ensemble, ensemble.members[3:6], load)
+            refuse_what_could_be_standalone(ensemble)
+            if back:
+                replace_one_by_one(ensemble, ensemble.members[6:], load)
         for member in ensemble.running:
             assert metrics(member)["digest_mismatches_count"] == "0"
 

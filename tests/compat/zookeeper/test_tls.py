@@ -15,7 +15,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, SessionClosedRequireSaslError
 from kazoo.security import ACL, Id, make_acl
 from tests.integration.zookeeper.java_cli import command_line
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, java_name, replaced, trust_store
 from tests.support.processes import four_letter_word, free_ports, wait_until
 
@@ -87,7 +87,7 @@ class Secured:
             return found
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
 def secured(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     found = Secured(request.param, tmp_path_factory.mktemp("secured"))
     with found.ensemble:
@@ -196,7 +196,7 @@ def test_certificate_subject_is_an_identity(secured: Secured, connect: Connect) 
     assert client.get("/granted")[0] == b"root"
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 def test_x509_authentication_can_be_enforced(kind: str, tmp_path: Path) -> None:
     found = Secured(kind, tmp_path)
     del found.ensemble.members[1:]

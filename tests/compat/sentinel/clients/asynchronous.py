@@ -24,6 +24,7 @@ async def main(path: str, prefix: str, addresses: str) -> None:
             await asyncio.sleep(0.004)
         else:
             os.write(out, f"{number} {time.time():.4f}\n".encode())
+            await asyncio.sleep(0.001)
 
 
 if __name__ == "__main__":

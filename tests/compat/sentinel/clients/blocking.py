@@ -23,6 +23,7 @@ def main(path: str, prefix: str, addresses: str) -> None:
             time.sleep(0.004)
         else:
             os.write(out, f"{number} {time.time():.4f}\n".encode())
+            time.sleep(0.001)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ The same sequence of operations runs side by side under the original, the defaul
 recovered when it has one writable master with all replicas attached. Strict mode must lose no confirmed write. It may
 ask for SENTINEL RECOVER instead of recovering only as ``Deployment.settle`` describes.
 
-``make soak`` runs random sequences with the sentinels' default timers, and also compares the times. QUORATE_SEED sets
+CI runs one sequence from which the original is known to recover, without the original.
+``make soak`` also runs random sequences with the sentinels' default timers, and compares the times. QUORATE_SEED sets
 its first seed. A seed repeats the operations, but not their timing.
 """
 
@@ -23,6 +24,7 @@ from tests.support.processes import WaitTimeoutError
 from tests.support.redis import OURS, REDIS, REDIS_8, STRICT, VALKEY, why_no
 
 SEEDS = (37820, 132865, 171151)
+CI_SEED = 132865
 SHORT_TIMERS = {"info-period": 1000, "publish-period": 500, "tilt-period": 2000}
 TOLERANCE_SECONDS = {OURS: 3.0, STRICT: 8.0}
 """Replicas connect and sentinels poll once per second, so equal recoveries can differ by seconds. Strict sentinels may
@@ -60,11 +62,10 @@ def run(sequence: Sequence, deployment: Deployment) -> Run:
     return Run(deployment.kind, deployment.recoveries, stuck, deployment.history)
 
 
-def run_all(sequence: Sequence, folder: Path, timers: Mapping[str, int]) -> list[Run]:
-    """Return the runs of the original, the default mode and strict mode. The original is of the servers' kind."""
+def run_all(sequence: Sequence, folder: Path, timers: Mapping[str, int], *kinds: str) -> list[Run]:
+    """Run the sequence under each kind of sentinel, side by side."""
     deployments = [
-        Deployment(folder / kind, kind, sequence.servers, PERSISTENCE[sequence.persistence], timers)
-        for kind in (sequence.servers, OURS, STRICT)
+        Deployment(folder / kind, kind, sequence.servers, PERSISTENCE[sequence.persistence], timers) for kind in kinds
     ]
     with ThreadPoolExecutor(len(deployments)) as pool:
         return list(pool.map(lambda deployment: run(sequence, deployment), deployments))
@@ -84,7 +85,7 @@ def divergences(original: Run, ours: Run, timed: bool) -> Iterator[str]:
 
 
 def check(sequence: Sequence, folder: Path, timed: bool, report: list[str]) -> None:
-    original, *modes = runs = run_all(sequence, folder, {} if timed else SHORT_TIMERS)
+    original, *modes = runs = run_all(sequence, folder, {} if timed else SHORT_TIMERS, sequence.servers, OURS, STRICT)
     lines = [f"{folder.name}: {sequence}"]
     longest = max(runs, key=lambda one: len(one.recoveries))
     for index, recovery in enumerate(longest.recoveries):
@@ -101,6 +102,15 @@ def check(sequence: Sequence, folder: Path, timed: bool, report: list[str]) -> N
     assert not failures, "\n".join([*failures, *lines, f"The logs are in {folder}"])
 
 
+@pytest.mark.timeout(600)
+def test_both_modes_recover(tmp_path: Path) -> None:
+    for ours in run_all(generate(CI_SEED, 3), tmp_path, SHORT_TIMERS, OURS, STRICT):
+        details = "\n  ".join([ours.kind, *ours.history, f"The logs are in {tmp_path}"])
+        assert not ours.stuck, details
+        assert ours.kind != STRICT or not any(recovery.lost for recovery in ours.recoveries), details
+
+
+@pytest.mark.soak
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_both_modes_recover_where_the_original_does(seed: int, tmp_path: Path, report: list[str]) -> None:

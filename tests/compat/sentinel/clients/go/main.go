@@ -29,5 +29,6 @@ func main() {
 			continue
 		}
 		fmt.Fprintf(out, "%d %.4f\n", number, float64(time.Now().UnixMicro())/1e6)
+		time.Sleep(time.Millisecond)
 	}
 }

@@ -23,6 +23,7 @@ public class Writer {
                 }
                 out.write(number + " " + System.currentTimeMillis() / 1000.0 + "\n");
                 out.flush();
+                Thread.sleep(1);
             }
         }
     }

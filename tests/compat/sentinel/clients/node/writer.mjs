@@ -16,6 +16,7 @@ for (let number = 0; ; number++) {
   try {
     await client.set(`${prefix}${number}`, "x");
     writeSync(out, `${number} ${(Date.now() / 1000).toFixed(3)}\n`);
+    await sleep(1);
   } catch {
     await sleep(4);
   }
