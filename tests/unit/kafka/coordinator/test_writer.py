@@ -28,7 +28,11 @@ class Bench(CoordinatorBench):
         )
 
     def write(self, *names: str, size: int = 1, count: int = 1) -> None:
-        self.run(lambda: [self.queue(name, size, count) for name in names])
+        def turn() -> None:
+            for name in names:
+                self.queue(name, size, count)
+
+        self.run(turn)
 
     def write_marker(self) -> None:
         marker: Records = [(bytes(4), bytes(6))]

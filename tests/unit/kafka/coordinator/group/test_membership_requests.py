@@ -25,8 +25,8 @@ def describe(*names: str, version: int = 6, **more: Any) -> Call:
     return Call(Api.DESCRIBE_GROUPS, version, {"groups": list(names), **more})
 
 
-def describe_consumers(*names: str, **more: Any) -> Call:
-    return Call(Api.CONSUMER_GROUP_DESCRIBE, 1, {"group_ids": list(names), **more})
+def describe_consumers(*names: str, version: int = 1, **more: Any) -> Call:
+    return Call(Api.CONSUMER_GROUP_DESCRIBE, version, {"group_ids": list(names), **more})
 
 
 def check(bench: GroupBench, cases: dict[ErrorCode, list[Call]]) -> None:
@@ -106,7 +106,7 @@ def test_invalid_consumer_heartbeat_creates_no_group() -> None:
     bench.stable(group_id="classic")
     cases = {
         ErrorCode.INVALID_REQUEST: [
-            *(beat("a", **{name: " "}) for name in ("group_id", "instance_id", "rack_id")),
+            *(beat("a", group_id=" "), beat("a", instance_id=" "), beat("a", rack_id=" ")),
             *(beat(""), beat("", 1, version=0), beat("a", -2), beat("a", -3)),
             *(beat("a", rebalance_timeout_ms=-1), beat("a", subscribed_topic_names=None)),
             beat("a", topic_partitions=None),
@@ -139,7 +139,7 @@ def test_assignment_is_sent_if_it_has_changed_or_the_member_asks_for_everything(
     assert assigned(bench.ask(beat("a"))) == [0, 1]
     written = len(bench.stored(OFFSETS_TOPIC))
     owned = [{"topic_id": bench.image.topics["t"].id, "partitions": [0, 1]}]
-    full = {"rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["t"], "topic_partitions": owned}
+    full: dict[str, Any] = {"rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["t"], "topic_partitions": owned}
     assert assigned(bench.ask(beat("a", 2, **full))) == [0, 1]
     for omitted in full:
         fields: dict[str, Any] = {name: value for name, value in full.items() if name != omitted}
@@ -283,3 +283,23 @@ def test_silent_classic_member_expires_whether_or_not_its_group_is_downgraded(po
     assert bench.groups()["g"] in (f"{kind} Assigning", f"{kind} PreparingRebalance")
     bench.advance(0.3)
     assert bench.groups() == {"g": f"{kind} Empty"}
+
+
+def test_partitions_of_a_classic_member_that_never_rejoins_go_to_the_others() -> None:
+    bench = GroupBench()
+    classic = bench.stable(rebalance_timeout_ms=500)
+    bench.ask(beat("a"))
+    for _ in range(3):
+        assert bench.error(heartbeat(classic, 1)) == ErrorCode.REBALANCE_IN_PROGRESS
+        bench.advance(0.2)
+    assert assigned(bench.ask(beat("a", 2))) == [0, 1]
+
+
+def test_upgrade_keeps_the_assignment_as_the_target() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.stable()
+    with bench.stalled():
+        bench.begin(beat("a"))
+        (member,) = bench.consumers()["members"]
+    assert member["target_assignment"] == member["assignment"]
+    assert assigned(member) == [0, 1]

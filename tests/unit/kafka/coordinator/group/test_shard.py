@@ -266,16 +266,14 @@ def test_empty_consumer_group_becomes_classic_and_back() -> None:
     assert (bench.groups(), bench.offsets()) == ({"g": "consumer Stable"}, {("t", 0): 5})
 
 
-def test_timers_of_a_replaced_group_do_not_touch_its_successor() -> None:
-    bench = GroupBench(group_min_session_timeout_ms=500)
-    bench.ask(join(version=4, session_timeout_ms=500))
+def test_each_pending_member_expires_on_time_also_in_a_group_that_replaces_a_deleted_one() -> None:
+    bench = GroupBench(group_min_session_timeout_ms=100)
+    bench.ask(join(version=4, session_timeout_ms=100))
     assert bench.error(delete_groups("g")) == 0
-    for _ in range(2):
-        bench.ask(join(session_timeout_ms=1000))
-        bench.advance(0.9)
-        assert bench.groups() == {"g": "classic CompletingRebalance"}
-        bench.advance(0.2)
-        assert bench.groups() == {"g": "classic Empty"}
+    for timeouts in ((300,), (400, 200)):
+        members = [bench.ask(join(version=4, session_timeout_ms=each))["member_id"] for each in timeouts]
+        bench.advance(0.5)
+        assert {bench.error(join(member)) for member in members} == {ErrorCode.UNKNOWN_MEMBER_ID}
 
 
 def test_offset_in_an_open_transaction_does_not_expire_with_its_predecessor(caplog: pytest.LogCaptureFixture) -> None:

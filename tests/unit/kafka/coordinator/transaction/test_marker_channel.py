@@ -36,7 +36,9 @@ class Bench:
         """Respond to the only request with a code for each marker. Return their producer ids and partitions."""
         ((message, respond),) = self.requests
         self.requests.clear()
-        left, found, rows = list(codes), [], []
+        left = list(codes)
+        found: list[tuple[int, int]] = []
+        rows: list[Message] = []
         for marker in message["markers"]:
             numbers = marker["topics"][0]["partition_indexes"]
             found += [(marker["producer_id"], number) for number in numbers]
