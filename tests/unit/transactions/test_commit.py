@@ -8,15 +8,17 @@ from tests.unit.transactions.memory import Memory, MemoryLog, OnePhaseMemory, St
 
 from quorate.transactions.errors import (
     AbortedError,
+    BranchEndedError,
     ConnectionBrokenError,
     HeuristicOutcomeError,
     InDoubtError,
     NotYetAppliedError,
     ParticipantError,
+    UnknownBranchError,
     VotedNoError,
 )
 from quorate.transactions.executors.semaphore import Slots
-from quorate.transactions.protocol.commit import EnlistedBranch, commit
+from quorate.transactions.protocol.commit import EnlistedBranch, commit, commit_prepared, prepare
 from quorate.transactions.protocol.participant import Branch, Vote
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import sweep
@@ -389,3 +391,85 @@ def test_commit_that_timed_out_during_a_long_pause_is_in_doubt(rollback_fails: b
     single.one.fails = {"rollback": LOST} if rollback_fails else {}
     with pytest.raises(InDoubtError):
         single.commit()
+
+
+def test_one_phase_commit_is_not_sent_after_the_deadline() -> None:
+    single = Single()
+    single.world.time += 6.0
+    with pytest.raises(AbortedError, match="the time was up"):
+        single.commit()
+    assert single.one.calls == ["rollback"]
+
+
+class Replicated(OnePhaseMemory):
+    """A participant whose commit is visible before its replica has it."""
+
+    def confirm(self) -> None:
+        self._called("confirm")
+
+
+def test_visible_commit_counts_only_if_the_server_that_confirms_it_has_it() -> None:
+    single = Single()
+    single.one = Replicated(single.one.store)
+    single.one.after["one phase"] = LOST
+    branches = single.one.store.branches
+    single.one.hook = lambda method: branches.update({single.gtid.text: "lost"} if method == "confirm" else {})
+    with pytest.raises(AbortedError):
+        single.commit()
+    assert single.world.time < single.gtid.deadline
+
+
+# ---- the deadline, and a log that fails
+
+
+@pytest.mark.parametrize("prepared", [False, True])
+def test_branches_are_rolled_back_if_the_time_is_up(prepared: bool) -> None:
+    case = Case()
+    if prepared:
+        case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
+    case.world.time += 6.0
+    with pytest.raises(AbortedError, match=f"before it was {'decided' if prepared else 'prepared'}"):
+        case.world.run((commit_prepared if prepared else prepare)(case.gtid, case.parts, case.log, "me"))
+    assert case.states() == ("rolled back", "rolled back")
+
+
+@pytest.mark.parametrize("branches", [0, 1])
+def test_attached_writes_always_get_a_decision(branches: int) -> None:
+    case = Case()
+    case.parts[0].participant = OnePhaseMemory(case.a.store)
+    del case.parts[branches:]
+    written: list[bool] = []
+    assert case.commit(attached_writes=lambda: written.append(True)) == "committed"
+    assert written == [True]
+
+
+def test_failed_condition_of_a_retried_decision_is_an_abort_only_once_the_log_has_that() -> None:
+    def refuse() -> None:
+        raise VotedNoError("the version has changed")
+
+    case = Case()
+    case.log.loses = ["before"]
+    assert case.commit(attached_writes=refuse) == "aborted"
+    assert case.log.kept[case.gtid.text].decision is Decision.ABORT
+
+
+def test_retried_decision_that_may_have_been_forgotten_is_in_doubt() -> None:
+    case = Case()
+    case.log.loses, case.log.horizon = ["before"], case.gtid.deadline + 1
+    assert (case.commit(), case.states()) == ("in doubt", ("prepared", "prepared"))
+
+
+def test_branch_that_the_application_has_ended_is_recorded_in_the_abort() -> None:
+    case = Case((Vote.YES, Vote.NO))
+    case.a.fails["rollback"] = error = BranchEndedError("committed on its own connection")
+    assert case.commit() == "heuristic"
+    record = case.log.kept[case.gtid.text]
+    assert (record.heuristic, [branch.participant for branch in record.branches]) == ({"a": error.what}, ["a"])
+
+
+def test_unknown_branch_that_is_still_prepared_is_not_reported_as_ended() -> None:
+    case = Case()
+    case.a.fails["commit"] = UnknownBranchError("it is attached to another session")
+    with pytest.raises(NotYetAppliedError):
+        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+    assert case.a.calls.count("commit") < 50, "the retries must back off"

@@ -152,3 +152,75 @@ def test_postgres_history(state: tuple[Any, ...], fork: str, expected: bool | No
         return StatementResult("", [(f"1\t{fork}\tno recovery target specified\n\n2\t0/60\tat restore point\n",)])
 
     assert World().run(History(read).includes(WalPosition.parse("1:00000001:0/50:7"), state)) is expected
+
+
+def deletable(scene: Databases, views: dict[str, Memory], foreign: tuple[Gtid, ...] = ()) -> list[Gtid]:
+    records = [*scene.log.kept.values()]
+    return [each.gtid for each in scene.world.run(incarnations.deletable(views, scene.log, records, foreign, {}))]
+
+
+def test_no_decision_is_deleted_before_the_current_incarnation_is_checked(scene: Databases) -> None:
+    gtid = scene.committed()
+    assert deletable(scene, scene.views()) == []
+    scene.sweep()
+    assert deletable(scene, scene.views()) == [gtid]
+    scene.starts += 1
+    assert deletable(scene, scene.views()) == []
+
+
+def test_no_decision_is_deleted_if_another_sweep_changes_the_register_meanwhile(scene: Databases) -> None:
+    scene.committed()
+    scene.sweep()
+    views = scene.views()
+    key = (incarnations.OWNER, incarnations.NAME)
+    _, version, value = scene.log.stored_registers[key]
+
+    def writes(method: str) -> None:
+        scene.log.write_register(*key, version, value)
+
+    views["a"].hook = writes
+    assert deletable(scene, views) == []
+
+
+@pytest.mark.parametrize(
+    ("space", "foreign", "kept"), [("unit", False, True), ("unit", True, False), ("x", False, False)]
+)
+def test_decision_is_kept_while_an_older_branch_of_its_log_is_prepared(
+    scene: Databases, space: str, foreign: bool, kept: bool
+) -> None:
+    gtid = scene.committed()
+    scene.sweep()
+    prepared = scene.world.gtid(space=space, random=2)
+    scene.prepared(prepared, "a")
+    scene.stores["a"].branches["another system's"] = "prepared"
+    assert deletable(scene, scene.views(), (prepared,) * foreign) == [gtid] * (not kept)
+
+
+def test_restart_reports_finished_commits_without_an_outcome_and_losses_once(scene: Databases) -> None:
+    lost, unchecked, unfinished, elsewhere = (scene.committed(random) for random in range(4))
+    scene.log.kept[unfinished.text].done = False
+    del scene.log.kept[elsewhere.text].branches[0]
+    scene.stores["a"].branches |= {lost.text: "gone", unchecked.text: "active", unfinished.text: "active"}
+    scene.stores["a"].branches[elsewhere.text] = "gone"
+    for heuristic in ([(lost.text, "a", "rolled back")], []):
+        report = scene.sweep()
+        assert (report.heuristic, report.rechecked.unchecked) == (heuristic, {"a": 1})
+        assert report.unresolved == [(lost.text, "a", "rolled back")]
+        scene.starts += 1
+
+
+@pytest.mark.parametrize("method", ["incarnation", "outcome"])
+@pytest.mark.parametrize("error", [OSError(), OSError("no route")], ids=repr)
+def test_check_that_fails_is_reported_and_repeated(scene: Databases, method: str, error: OSError) -> None:
+    gtid = scene.committed()
+    scene.stores["a"].branches[gtid.text] = "gone"
+    views = scene.views()
+    views["a"].fails[method] = error
+    assert scene.sweep(views).unreachable == {"a": str(error) or "OSError"}
+    assert scene.sweep().heuristic == [(gtid.text, "a", "rolled back")]
+
+
+def test_invalid_register_stops_the_sweep(scene: Databases) -> None:
+    scene.log.write_register(incarnations.OWNER, incarnations.NAME, 0, b"[]")
+    with pytest.raises(QuorateError, match="of the decision log is invalid"):
+        scene.sweep()

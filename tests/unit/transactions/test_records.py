@@ -8,7 +8,15 @@ import pytest
 from quorate.errors import RemoteProtocolError
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
+from quorate.transactions.protocol.records import (
+    Decision,
+    DecisionRecord,
+    Resolution,
+    amended,
+    is_settled,
+    merged,
+    unpack,
+)
 
 NOW = 1_700_000_000.125
 
@@ -82,3 +90,31 @@ def test_amending_only_adds_information() -> None:
     assert len(stored.branches) == 2
     found = amended(found, branches=[Branch(gtid, "b", "19")])
     assert {branch.participant: branch.token for branch in found.branches} == {"a": "17", "b": "19", "c": "3"}
+
+
+REPAIRED = Resolution("operator", NOW, "repaired")
+LOST = {"a": "rolled back"}
+
+
+@pytest.mark.parametrize(
+    ("more", "settled"),
+    [
+        ({}, False),
+        ({"done": True}, True),
+        ({"done": True, "heuristic": LOST}, False),
+        ({"done": True, "heuristic": LOST, "resolved": REPAIRED}, True),
+        ({"heuristic": LOST, "resolved": REPAIRED}, False),
+    ],
+)
+def test_record_is_settled_when_it_is_done_and_acknowledged(more: dict[str, Any], settled: bool) -> None:
+    packed = record(**more).pack()
+    assert (unpack(packed).settled, is_settled(packed)) == (settled, settled)
+    assert json.loads(packed).keys() - {"v", "gtid", "decision", "branches", "at", "by"} == more.keys()
+
+
+def test_acknowledgement_covers_only_the_outcomes_that_the_operator_saw() -> None:
+    acknowledged = amended(record(heuristic=LOST), resolved=REPAIRED)
+    assert amended(acknowledged, heuristic=LOST).resolved == REPAIRED
+    assert amended(acknowledged, heuristic={"b": "rolled back"}).resolved is None
+    assert merged(record(heuristic=LOST), acknowledged).resolved == REPAIRED
+    assert merged(record(heuristic=LOST | {"b": "rolled back"}), acknowledged).resolved is None

@@ -8,10 +8,12 @@ from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, Worl
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.errors import TransactionError
 from quorate.transactions.gtid import Gtid, new
+from quorate.transactions.protocol import decision_log
 from quorate.transactions.protocol.commit import EnlistedBranch, commit
-from quorate.transactions.protocol.participant import Branch, Vote
-from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport, sweep
+from quorate.transactions.protocol.flow import Flow, now
+from quorate.transactions.protocol.participant import Branch, IncompleteListError, Prepared, Vote
+from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
+from quorate.transactions.protocol.recovery import KEEP_SECONDS, RESOLVED_KEEP_SECONDS, SweepReport, sweep
 
 
 class Scene:
@@ -520,3 +522,119 @@ def test_sweep_reads_few_of_the_settled_records_that_it_keeps(monkeypatch: pytes
     assert scene.sweep(skew=KEEP_SECONDS).forgotten == 0
     assert len(read) <= 32
     assert scene.sweep(skew=KEEP_SECONDS + 100).forgotten == 2999
+
+
+# ---- branches that a sweep must leave alone, and decisions that it must keep open
+
+
+class Holding(Memory):
+    """A participant whose branches are still held by their connection, or by this process."""
+
+    live = held = False
+
+    def recover(self) -> list[Prepared]:
+        return [Prepared(one.name, one.branch, age=0.0, live=self.live) for one in super().recover()]
+
+    def holds(self, branch: Branch) -> bool:
+        return self.held
+
+
+@pytest.mark.parametrize("holder", ["live", "held"])
+def test_decided_branch_is_left_to_its_coordinator_until_it_is_overdue(scene: Scene, holder: str) -> None:
+    gtid = scene.world.gtid()
+    scene.prepared(gtid, "a")
+    scene.decided(gtid, names="a")
+    view = Holding(scene.stores["a"])
+    setattr(view, holder, True)
+    scene.sweep({"a": view})
+    assert scene.state(gtid) == "prepared -"
+    scene.sweep({"a": view}, skew=10.0)
+    assert scene.state(gtid) == "committed -"
+
+
+@pytest.mark.parametrize("decided", [False, True])
+def test_transaction_that_this_process_has_ended_meanwhile_is_left_alone(scene: Scene, decided: bool) -> None:
+    gtid = scene.world.gtid()
+    scene.prepared(gtid)
+    if decided:
+        scene.decided(gtid)
+    scene.world.time += 10.0
+    scene.world.run(sweep(scene.views(), scene.log, "unit", "sweeper", released={gtid.text}))
+    assert (scene.state(gtid), [each.done for each in scene.log.kept.values()]) == (
+        "prepared prepared",
+        [False] * decided,
+    )
+
+
+@pytest.mark.parametrize("decision", Decision)
+@pytest.mark.parametrize("error", [OSError(), OSError("no route")], ids=repr)
+def test_branch_that_cannot_be_ended_is_reported_and_keeps_its_decision_open(
+    scene: Scene, decision: Decision, error: OSError
+) -> None:
+    gtid = scene.world.gtid()
+    scene.prepared(gtid)
+    scene.decided(gtid, decision)
+    views = scene.views()
+    views["a"].fails["fence"] = error
+    report = scene.sweep(views, skew=10.0)
+    assert report.unreachable == {"a": str(error) or "OSError"}
+    assert ([name for _, name, _ in report.in_doubt], report.unknown) == (["a"], [])
+    assert not scene.log.kept[gtid.text].done
+
+
+def test_incomplete_list_is_swept_once_and_does_not_close_an_abort(scene: Scene) -> None:
+    gtid = scene.world.gtid()
+    scene.prepared(gtid, "a")
+    scene.decided(gtid, Decision.ABORT)
+    views = scene.views()
+    views["a"].fails["recover"] = IncompleteListError("a broker is down", [Prepared("", Branch(gtid, "a"))])
+    report = scene.sweep(views, skew=10.0)
+    assert (scene.state(gtid), report.unreachable) == ("rolled back -", {"a": "a broker is down"})
+    assert (views["a"].calls.count("recover"), scene.log.kept[gtid.text].done) == (1, False)
+
+
+@pytest.mark.parametrize(("decision", "outcome"), [(Decision.COMMIT, "rolled back"), (Decision.ABORT, "committed")])
+def test_branch_that_is_ended_the_other_way_during_a_sweep_is_recorded(
+    scene: Scene, decision: Decision, outcome: str
+) -> None:
+    gtid = scene.world.gtid()
+    scene.prepared(gtid, "a")
+    scene.decided(gtid, decision, "a")
+    (view,) = scene.views("a").values()
+    view.hook = lambda method: view.store.end_manually(gtid, outcome) if method == "fence" else None
+    assert scene.sweep({"a": view}).unresolved == [(gtid.text, "a", outcome)]
+    assert scene.log.kept[gtid.text].heuristic == {"a": outcome}
+
+
+def test_abort_stays_open_while_a_branch_that_was_prepared_has_no_outcome(scene: Scene) -> None:
+    gtid = scene.world.gtid()
+    scene.decided(gtid, Decision.ABORT, "a")
+    scene.stores["a"].branches[gtid.text] = "active"
+    assert scene.sweep(skew=10.0).unknown == [(gtid.text, "a")]
+    assert not scene.log.kept[gtid.text].done
+
+
+def test_acknowledged_heuristic_outcome_is_kept_for_a_week(scene: Scene) -> None:
+    record = scene.decided(scene.world.gtid())
+    record.done, record.heuristic, record.resolved = True, {"a": "rolled back"}, Resolution("me", EPOCH, "repaired")
+    reports = [scene.sweep(skew=skew) for skew in (RESOLVED_KEEP_SECONDS - 1, RESOLVED_KEEP_SECONDS + 1)]
+    assert [(report.unresolved, report.forgotten) for report in reports] == [([], 0), ([], 1)]
+
+
+def test_record_is_not_deleted_if_the_other_clock_says_that_it_is_new(scene: Scene) -> None:
+    scene.decided(scene.world.gtid()).done = True
+    scene.world.time += 2 * KEEP_SECONDS
+
+    def clock() -> Flow[float]:
+        return (yield from now()) - 2 * KEEP_SECONDS
+
+    assert scene.world.run(sweep(scene.views(), scene.log, "unit", "sweeper", clock=clock)).forgotten == 0
+
+
+def test_all_records_reads_every_page(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(decision_log, "PAGE", 2)
+    records = [scene.decided(scene.world.gtid(random=number)) for number in range(6)]
+    for record in records[1:]:
+        record.done = True
+    found = scene.world.run(decision_log.all_records(scene.log))
+    assert [record.gtid for record in found] == [record.gtid for record in records]
