@@ -479,3 +479,31 @@ def test_directory_of_a_moved_log_is_reported_again_after_a_failure() -> None:
     nodes.start(1)
     nodes.serve()
     nodes.until(lambda: partition_state(nodes).directories != before, 10)
+
+
+def test_leader_continues_its_epoch_after_a_move() -> None:
+    """A new leader would withhold the latest offset until the record that the follower lacks is committed."""
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    client = Client(nodes, 2)
+    produce(client, "t", batch("uncommitted"), acks=1)
+    move(nodes, 2, "t", "two")
+    nodes.advance(1)
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -1}]}]
+    (row,) = client.request(Api.LIST_OFFSETS, 5, replica_id=-1, topics=topics)["topics"][0]["partitions"]
+    assert (row["offset"], "t-0" in nodes.files(2, "one").list("")) == (len(RECORDS), False)
+
+
+def test_logs_are_not_settled_during_the_last_step_of_a_move(switches: list[ReplicaMove]) -> None:
+    nodes = start_cluster(1, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [1])
+    move(nodes, 1, "t", "two")
+    nodes.until(lambda: bool(switches))
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    settled: list[bool] = []
+    broker.replicas.when_settled(lambda: settled.append(True))
+    assert settled == []
+    switches[0].end()
+    nodes.until(lambda: bool(settled), 1)

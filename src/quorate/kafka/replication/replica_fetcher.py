@@ -160,7 +160,7 @@ class ReplicaFetcher:
     def add_partition(self, replica: PartitionReplica) -> None:
         key = (replica.log.topic_id, replica.log.partition)
         fetch_state = self._partitions.get(key)
-        if fetch_state is None or fetch_state.replica is not replica:
+        if fetch_state is None:
             self._partitions[key] = fetch_state = _PartitionFetchState(replica)
         elif fetch_state.position is not None:
             if fetch_state.position.leader_epoch == replica.partition.leader_epoch:
@@ -173,10 +173,7 @@ class ReplicaFetcher:
 
     def remove_partition(self, replica: PartitionReplica) -> None:
         key = (replica.log.topic_id, replica.log.partition)
-        fetch_state = self._partitions.get(key)
-        if fetch_state is None or fetch_state.replica is not replica:
-            return
-        del self._partitions[key]
+        fetch_state = self._partitions.pop(key)
         self._changed.pop(key, None)
         if fetch_state.position is not None:
             self._forgotten[key] = None

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce, values
 
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.replica_fetch import VERSION
 from quorate.simulation.engine.scheduler import MILLISECOND
@@ -181,3 +183,23 @@ def test_error_of_a_partition_is_not_replaced_by_its_high_watermark() -> None:
     follower.fetch({})
     follower.fetch({0: 1}, max_wait_ms=0)
     assert follower.rows(follower.begin({0: 9}))[0]["error_code"] == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+def test_one_response_has_the_records_of_several_partitions() -> None:
+    follower = Follower()
+    for partition, value in ((0, "a"), (1, "b")):
+        follower.write(partition, value)
+    assert follower.fetch({}) == {0: ["a"], 1: ["b"]}
+
+
+@pytest.mark.patches
+@pytest.mark.planted_bugs
+def test_internal_error_fails_the_request_and_ends_the_session() -> None:
+    follower = Follower(1)
+    response = follower.begin({})
+    follower.nodes.advance(0.01)
+    with patch.object(PartitionLog, "read_tail", side_effect=RuntimeError):
+        follower.write(0, "a")
+        follower.rows(response)
+    assert follower.error_code == ErrorCode.UNKNOWN_SERVER_ERROR
+    assert (follower.fetch({}), follower.error_code) == ({}, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)

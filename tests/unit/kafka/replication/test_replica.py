@@ -68,3 +68,16 @@ def test_delayed_append_does_not_reach_a_log_that_is_no_longer_served(
     replica.append(batch("late"), 0, 0, results.append)
     assert [each.code for each in results if isinstance(each, KafkaError)] == [error]
     assert replica.log.end_offset == len(RECORDS)
+
+
+def test_isr_changes_are_counted() -> None:
+    nodes = start_cluster(1, brokers=1, replica_lag_time_max_ms=1000)
+    create_filled_topic(nodes, [1, 2])
+    broker, follower = nodes.nodes[1].broker, nodes.nodes[2].broker
+    assert broker is not None
+    assert follower is not None
+    replicas = broker.replicas
+    follower.fetchers.stop()
+    assert produce(Client(nodes, 1), "t", batch("x"))["error_code"] == 0
+    nodes.advance(0.1)
+    assert (replicas.isr_shrinks, replicas.isr_expands, replicas.isr_failures) == (1, 0, 0)

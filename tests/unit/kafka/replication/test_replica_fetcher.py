@@ -185,3 +185,12 @@ def test_follower_with_a_full_disk_appends_nothing_until_there_is_space() -> Non
     assert log.end_offset == 1
     log.volume.full = False
     nodes.until(lambda: log.durable_offset == 2)
+
+
+@pytest.mark.patches
+def test_error_in_the_response_to_an_earlier_fetch_is_ignored() -> None:
+    _, fetcher, log = follower_of_one_record()
+    key = (log.topic_id, 0)
+    with patch.object(fetcher._partitions[key], "moved_in", fetcher._sent + 1):
+        fetcher._on_row((key, ErrorCode.OFFSET_OUT_OF_RANGE, 9, 9, None, b""))
+    assert (log.truncating, log.start_offset) == (False, 0)
