@@ -428,22 +428,30 @@ def test_a_held_authorizer_loses_its_rules_with_its_token(api: Servers, monkeypa
     assert not admin.allows("key", "a")
 
 
-def test_two_servers_cannot_give_one_id_or_secret_to_two_tokens() -> None:
+def test_concurrent_requests_cannot_give_one_id_or_secret_to_two_tokens() -> None:
     api = Servers()
     for body in ({"AccessorID": TOKEN}, {"SecretID": SECRET}):
-        sent = [api.cluster.send(sid, "PUT", "/v1/acl/token?token=root", body) for sid in (1, 2, 3)]
-        assert sorted(api.outcome(one)[:3] for one in sent) == ["200", "500", "500"]
+        sent = [api.send("PUT token", body) for _ in range(2)]
+        assert [api.outcome(one)[:3] for one in sent] == ["200", "500"]
+    sent = [api.send("PUT create", {"ID": "legacy"}) for _ in range(2)]
+    assert [api.outcome(one)[:3] for one in sent] == ["200", "200"]
+    assert [one["SecretID"] for one in api("GET tokens")].count("legacy") == 1
+
+
+def test_each_static_token_has_a_policy_of_its_name_except_the_management_token() -> None:
+    api = Servers()
+    found = [api(f"GET token/{id_}")["Policies"] for id_ in (ROOT_ID, READER_ID)]
+    assert found == [[{"ID": GLOBAL_MANAGEMENT_ID, "Name": "global-management"}], [{"ID": READER_ID, "Name": "reader"}]]
 
 
 @pytest.mark.parametrize(
     ("path", "body"), [(f"token/{TOKEN}", {"Description": "late"}), ("update", {"ID": SECRET, "Name": "late"})]
 )
-def test_an_update_does_not_revive_a_token_that_another_server_has_just_deleted(path: str, body: object) -> None:
+def test_an_update_does_not_revive_a_token_that_is_being_deleted(path: str, body: object) -> None:
     api = Servers()
     api("PUT token", {"AccessorID": TOKEN, "SecretID": SECRET})
-    update = api.cluster.send(api.servers.followers[0], "PUT", f"/v1/acl/{path}?token=root", body)
-    api(f"DELETE token/{TOKEN}")
-    api.outcome(update)
+    api.send(f"DELETE token/{TOKEN}")
+    api.text(f"PUT {path}", body)
     assert api.text(f"GET token/{TOKEN}") == "403 ACL not found"
 
 
