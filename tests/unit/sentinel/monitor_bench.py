@@ -28,6 +28,14 @@ HISTORY = "a" * 40
 """The replication id with which all servers start."""
 LATENCY = MILLISECOND // 20
 DENIED = ReplyError("NOPERM this user has no permissions to run the command")
+SETTINGS = {
+    "cluster-announce-hostname": "",
+    "repl-diskless-load": "disabled",
+    "client-output-buffer-limit": "normal 0 0 0 slave 100000 0 0",
+    "repl-timeout": "2",
+    "repl-backlog-size": "1000",
+    "masterauth": "",
+}
 
 
 class Socket:
@@ -157,7 +165,10 @@ class Peer:
             socket.transaction.append(words)
             return "QUEUED"
         queued, socket.transaction = socket.transaction, None
-        return [self.execute(socket, one) for one in queued] if all(queued) else ReplyError("EXECABORT")
+        if not all(queued):
+            return ReplyError("EXECABORT")
+        self.env.transactions.append((self, "; ".join(map(" ".join, queued))))
+        return [self.execute(socket, one) for one in queued]
 
     def execute(self, socket: Socket, words: list[str]) -> Value:
         raise NotImplementedError
@@ -188,6 +199,9 @@ class Server(Peer):
     """False if SLAVEOF succeeds without an effect."""
     syncs: bool = True
     """False if the replication link stays down after SLAVEOF."""
+    settings: dict[str, str] = field(default_factory=SETTINGS.copy)
+    password_hash: str = ""
+    """The password of strict mode's replication user."""
 
     def info(self) -> bytes:
         fields: dict[str, object] = {
@@ -200,6 +214,7 @@ class Server(Peer):
             "master_replid2": self.replid2,
             "master_repl_offset": self.offset,
             "second_repl_offset": self.branched_at,
+            "repl_backlog_size": self.settings["repl-backlog-size"],
         }
         if self.master:
             fields["master_host"], fields["master_port"] = self.master
@@ -221,13 +236,25 @@ class Server(Peer):
                 return [b"subscribe", channel.encode(), 1]
             case ["PUBLISH", _, payload]:
                 self.publish([b"message", b"__sentinel__:hello", payload.encode()])
+            case ["CONFIG", "GET", name]:
+                return [name.encode(), self.settings[name].encode()]
+            case ["CONFIG", "SET", *pairs]:
+                self.settings.update(zip(pairs[::2], pairs[1::2], strict=True))
+            case ["ACL", "USERS"]:
+                return [b"quorate-replica"]
+            case ["ACL", "GETUSER", _]:
+                return [b"flags", [b"on"], b"passwords", [self.password_hash.encode()] if self.password_hash else []]
+            case ["ACL", "DRYRUN", _, name, *_]:
+                return "OK" if name == "PSYNC" else b"no permissions"
+            case ["ACL", "SETUSER", _, "resetpass", *hashes]:
+                self.password_hash = "".join(hashes)
             case ["FAILOVER", "ABORT"]:
                 self.failing_over = False
             case ["SLAVEOF", *_] if self.failing_over:
                 return ReplyError("ERR REPLICAOF not allowed while failing over.")
             case ["SLAVEOF", "NO", "ONE"] if self.obeys:
                 self.promote()
-            case ["SLAVEOF", host, port] if self.obeys:
+            case ["SLAVEOF", host, port] if self.obeys and self.master != (host, int(port)):
                 self.follow(Address(host, int(port)))
         return "OK"
 
@@ -251,6 +278,7 @@ class Server(Peer):
         """Come back as a new process. By default, it has a new replication id, and a replica is not yet connected."""
         self.disconnect()
         self.runid, self.replid = self.env.random.randbytes(20).hex(), self.env.random.randbytes(20).hex()
+        self.change(settings=SETTINGS.copy(), password_hash="")
         self.change(running=True, link_up=False, link_down_s=-1, offset=1 if self.master else 0)
         self.change(**attributes)
 
@@ -298,6 +326,8 @@ class Network(Clock):
     def __init__(self) -> None:
         super().__init__()
         self.peers: dict[tuple[str, int], Peer] = {}
+        self.transactions: list[tuple[Peer, str]] = []
+        """The commands of each transaction that a peer has run."""
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         remote = self.peers.get((host, port))

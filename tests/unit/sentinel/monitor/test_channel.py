@@ -4,8 +4,12 @@ from random import Random
 from types import SimpleNamespace
 from typing import cast
 
+import pytest
+from tests.support.clock import Clock
+
 from quorate.common.environment import Environment
-from quorate.sentinel.monitor.agreement.channel import Channel, Status
+from quorate.errors import RemoteProtocolError
+from quorate.sentinel.monitor.agreement.channel import LEADS, NOTE_MAX, Channel, Status
 
 
 def test_a_session_delivers_a_prefix_of_one_session_of_the_peer() -> None:
@@ -39,3 +43,35 @@ def test_a_session_delivers_a_prefix_of_one_session_of_the_peer() -> None:
         if not end.open:
             sent[side], received[side] = [], []
     assert len(delivered) > 1000
+
+
+def session() -> tuple[Channel, Channel]:
+    """Return the ends of an open session in which both have the status of group 1 and token 2."""
+    env = Clock()
+    first, second = Channel(env, "b"), Channel(env, "a")
+    for _ in range(2):
+        second.receive(first.pack(Status(1, 2)))
+        first.receive(second.pack(Status(1, 2)))
+    return first, second
+
+
+@pytest.mark.parametrize("status", [Status(1, 2, LEADS), Status(1, 2, 0, b"note")])
+def test_flags_and_note_may_change_within_a_session(status: Status) -> None:
+    sender, receiver = session()
+    assert (receiver.receive(sender.pack(status, b"body")), receiver.status) == (b"body", status)
+
+
+@pytest.mark.parametrize("status", [Status(3, 2), Status(1, 3)])
+def test_other_group_or_token_ends_the_session(status: Status) -> None:
+    sender, receiver = session()
+    assert (receiver.receive(sender.pack(status, b"body")), receiver.open, receiver.status) == (None, False, Status())
+
+
+@pytest.mark.parametrize(
+    ("note", "end"), [(b"", -1), (b"note", -1), (bytes(NOTE_MAX + 1), None)], ids=["header", "note", "long"]
+)
+def test_malformed_packet_is_refused_and_ends_no_session(note: bytes, end: int | None) -> None:
+    sender, receiver = session()
+    with pytest.raises(RemoteProtocolError):
+        receiver.receive(sender.pack(Status(1, 2, 0, note))[:end])
+    assert receiver.open
