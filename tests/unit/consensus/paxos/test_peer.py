@@ -580,3 +580,29 @@ def test_state_has_the_log_and_the_holder_of_a_lease_only_while_it_lasts() -> No
     for acceptor, holder in zip(acceptors, (OLD, NEW), strict=True):
         acceptor.bound_to, acceptor.bound_until = holder, 10
     assert [len({acceptor.state(now) for acceptor in acceptors}) for now in (9, 10)] == [2, 1]
+
+
+def test_remaining_quorum_ends_phase_1_when_a_promise_contradicts_a_chosen_entry() -> None:
+    solo = Solo(accepted=OLD, entries=commands("a"), decided=1)
+    ballot = solo.campaign()
+    solo.receive(2, Promise(ballot, OLD + 1, 1, 0, 1, commands("x")))
+    solo.receive(3, Promise(ballot, OLD, 1, 1, 2, ()))
+    solo.persist()
+    assert only(AcceptSync, solo.take(3))
+
+
+def test_candidate_that_the_best_log_removes_downloads_nothing() -> None:
+    solo = Solo()
+    ballot = solo.campaign()
+    solo.persist()
+    solo.receive(2, Promise(ballot, 2, 1, 0, 1, (configuration(2, 3),)))
+    assert solo.events == [LeaderChange(0, ballot, False)]
+
+
+def test_successor_is_told_once_to_take_over() -> None:
+    solo = Solo()
+    ballot = solo.establish(2, 3)
+    solo.receive(2, Accepted(ballot, 1))
+    solo.peer.hand_over(2)
+    solo.receive(3, Accepted(ballot, 1))
+    assert only(Lead, solo.take(2)) == [Lead(ballot)]

@@ -628,3 +628,37 @@ def test_leader_without_a_vote_is_joined_only_as_a_participant_of_the_same_confi
         solo.receive(leader, Notification(State.LEADING, vote, 1, config=config))
     assert (solo.dialled, solo.take(leader)) == ([leader] * joins, [])
     assert [getattr(event, "leader", None) for event in solo.events] == [-1, *[leader] * joins]
+
+
+def test_incomplete_member_sends_an_abstention_and_after_the_election_its_round() -> None:
+    solo = weighted(1, "", incomplete=True)
+    solo.drain()
+    assert notified(solo, 2)[-1].vote == Vote(1, -1, 0)
+    for sid, state in ((2, State.FOLLOWING), (3, State.LEADING)):
+        solo.receive(sid, Notification(state, Vote(3, 0, 1), 7))
+    solo.look(2, Vote(2, 0, 0), 8)
+    assert [(each.state, each.round) for each in notified(solo, 2)] == [(State.FOLLOWING, 7)]
+
+
+def test_member_that_is_a_quorum_alone_follows_a_better_vote_without_a_wait() -> None:
+    solo = weighted(1, "weight.1=5")
+    solo.look(2, Vote(2, 9, 9))
+    assert solo.dialled == [2]
+
+
+def test_new_round_ends_the_finalize_wait() -> None:
+    solo = Solo(3)
+    solo.reach(1, 2)
+    solo.look(1, Vote(3, 0, 0))
+    solo.peer.replica.mark_incomplete()
+    solo.peer.start(0)
+    solo.tick(FINALIZE_WAIT)
+    assert solo.peer.election.abstains
+
+
+def test_follower_is_not_moved_by_a_vote_for_a_leader_of_weight_0() -> None:
+    solo = weighted(1, "weight.3=0")
+    solo.follow(2)
+    for sid, state in ((2, State.FOLLOWING), (3, State.LEADING)):
+        solo.receive(sid, Notification(state, Vote(3, 0, 1), 9))
+    assert solo.peer.election.vote.leader == 2

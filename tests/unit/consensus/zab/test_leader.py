@@ -201,3 +201,13 @@ def test_voter_that_returns_to_the_leader_supports_it_again(state: int) -> None:
     solo.receive(1, Notification(state, solo.peer.election.vote, 1 if state == State.LOOKING else 2))
     solo.reach(1)
     assert solo.peer.leader is not None
+
+
+def test_defection_from_an_earlier_leadership_does_not_count() -> None:
+    solo = proposing()
+    for sid in (1, 2):
+        solo.look(sid, Vote(sid, 0, 0))
+    assert solo.peer.leader is None
+    solo.lead()
+    solo.reach(1)
+    assert solo.peer.leader is not None

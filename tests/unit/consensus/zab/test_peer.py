@@ -62,8 +62,8 @@ def test_leader_is_dialled_once_at_a_time() -> None:
     solo = dialling(Solo(1))
     solo.tick(TICK)
     solo.peer.connected(solo.now, -1)
-    solo.peer.dial_failed(solo.now)
     solo.peer.connected(solo.now, -2)
+    solo.peer.dial_failed(solo.now)
     solo.tick(TICK)
     assert (solo.dialled, solo.disconnects, solo.peer.dialling) == ([3], [-2], False)
 

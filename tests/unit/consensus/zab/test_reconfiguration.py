@@ -739,3 +739,25 @@ def test_absent_member_gets_one_vote_per_connection_and_only_after_a_reconfig(re
         solo.tick(pause // 2)
         counts.append((len(solo.take(2)), len(solo.take(9))))
     assert counts == [(0, 0), (reconfigured, 0), (0, 0), (reconfigured, 0)]
+
+
+def test_observer_that_the_pending_configuration_does_not_promote_gets_a_diff() -> None:
+    solo = member(3, pending=OLD.with_version(OLD.version + 1))
+    solo.lead()
+    solo.inform(-9, 9, observer=True, version=OLD.version)
+    for sid in (1, 2):
+        solo.inform(-sid, sid, version=OLD.version)
+    solo.persist()
+    for link in (-9, -1):
+        solo.receive(link, AckEpoch(0, 0))
+    assert [type(message) for message in solo.take(-9)] == [LeaderInfo, Diff, NewLeader]
+
+
+def test_observer_that_a_reconfig_promotes_does_not_count_in_an_established_epoch() -> None:
+    solo = member(3)
+    solo.lead()
+    join(solo, 1, 5)
+    solo.inform(-4, 4, observer=True, version=OLD.version)
+    solo.peer.reconfigure(b"reconfig", None, NEW)
+    solo.disconnect(-5)
+    assert solo.peer.reason == "too few voters are connected"
