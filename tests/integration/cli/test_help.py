@@ -42,6 +42,7 @@ def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[s
         commands.parser_of(name).parse_args(words)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", commands.COMMANDS)
 def test_every_command_has_examples_that_parse(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     examples, parser = examples_in(help_of(capsys, name)), commands.parser_of(name)

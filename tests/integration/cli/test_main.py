@@ -28,6 +28,7 @@ def test_help_names_every_command() -> None:
     assert all(name in out for name in ("up", "zookeeper", "status"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

@@ -157,6 +157,7 @@ def accepted(connection: Any, *words: str) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
 def test_custom_service_needs_only_a_table_entry_and_a_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls: bool
@@ -236,6 +237,7 @@ def test_other_services_start_without_redis(tmp_path: Path) -> None:
         running.process.communicate()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_zookeeper_keeps_data_across_restart(up: Callable[..., Up], tmp_path: Path, nodes: int) -> None:
     folder = str(tmp_path / "data")
@@ -398,6 +400,7 @@ def test_closed_output_pipes_do_not_stop_the_cluster(up: Callable[..., Up], tmp_
     running.process.stdout = running.process.stderr = None
 
 
+@pytest.mark.slow
 def test_works_from_any_directory(tmp_path: Path) -> None:
     """Members find the package regardless of the working directory of ``quorate``."""
     process = subprocess.Popen(

@@ -97,6 +97,7 @@ def test_a_signal_ends_the_run(name: str, after: str, number: signal.Signals) ->
         interrupt(process, after, number)
 
 
+@pytest.mark.slow
 def test_a_reader_that_exits_ends_the_run() -> None:
     with demo("all") as process:
         assert process.stdout is not None

@@ -72,6 +72,7 @@ def test_kazoo_example_output(up: Up) -> None:
         assert done.stdout == indented_after(text, "It prints\n"), done.stderr
 
 
+@pytest.mark.slow
 def test_the_commands_run_twice(up: Up) -> None:
     example = GETTING_STARTED.read_text().partition("```sh\n")[2].partition("```")[0]
     (up.folder / ".venv").symlink_to(sys.prefix)
@@ -141,6 +142,7 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
     assert last == shown.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_the_first_example_of_kafka() -> None:
     example = (ROOT / "docs/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
     with Cluster(kafka=1) as cluster:

@@ -47,6 +47,7 @@ def has_exited(pid: int) -> bool:
         return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
 def test_an_interrupted_run_leaves_no_server(tmp_path: Path, number: signal.Signals) -> None:
     run, server = start_run(tmp_path, 1000)

@@ -66,6 +66,7 @@ def served() -> Iterator[Served]:
             consumer.close()
 
 
+@pytest.mark.slow
 def test_records_and_bytes_are_counted_by_topic(served: Served) -> None:
     prefix = "kafka_server_brokertopicmetrics_"
     assert served.sum(f"{prefix}messagesin_total", topic=TOPIC) == RECORDS

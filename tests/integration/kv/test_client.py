@@ -453,6 +453,7 @@ def quorate(cluster: KvService | KvCluster, *words: str, text: str = "", http: b
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.slow
 def test_kv_commands(cluster: KvService, kv: Client) -> None:
     assert quorate(cluster, "kv", "set", "k", "value") == (0, "1\n", "")
     assert quorate(cluster, "kv", "get", "k") == (0, "value", "")

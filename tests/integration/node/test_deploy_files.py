@@ -46,6 +46,7 @@ def shown() -> set[str]:
         return {name for port in ports for name in names_at(port)}
 
 
+@pytest.mark.slow
 def test_alerts_use_existing_metrics(shown: set[str]) -> None:
     rules = re.findall(r"- alert: (\w+)\n +expr: (.+)\n", (RULES / "alerts.yml").read_text())
     assert len(rules) > 10

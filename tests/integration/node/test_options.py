@@ -71,6 +71,7 @@ def test_leader_with_lease_reads_without_quorum(store: KvService) -> None:
     wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
 
 
+@pytest.mark.slow
 def test_registry_listen_address_and_spring_payload(tmp_path: Path) -> None:
     with Ensemble([OURS], tmp_path) as ensemble, ExitStack() as stack:
         nodes = RegistryNodes(tmp_path, ensemble=ensemble.addresses, extra='curator = "/discovery"\nspring = true\n')

@@ -181,6 +181,7 @@ class Account(Base):
     __mapper_args__ = {"version_id_col": version}  # noqa: RUF012 (SQLAlchemy's declarative API)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["postgres", "mariadb"])
 def test_sqlalchemy_version_conflicts_are_retried(kind: str, request: pytest.FixtureRequest) -> None:
     """Covers StaleDataError and the database's own errors, wrapped in SQLAlchemy exceptions."""

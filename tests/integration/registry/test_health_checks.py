@@ -144,6 +144,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
     assert "Traceback" not in node.process.output()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_check_reports_the_state_of_its_server(node: RegistryNode, name: str) -> None:
     def check() -> Any:

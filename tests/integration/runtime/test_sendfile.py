@@ -79,6 +79,7 @@ def test_send_file_is_ordered_with_writes(sender: Sender) -> None:
     assert sender.server.reason == "closed here"
 
 
+@pytest.mark.slow
 def test_a_peer_that_reads_slowly(sender: Sender) -> None:
     client, server = sender.client, sender.server
     client.connection.pause_reading()

@@ -283,6 +283,7 @@ def single_operations() -> Iterator[Operation]:
         yield from (Rename(path, target) for target in PATHS)
 
 
+@pytest.mark.slow
 def test_every_single_operation_on_every_kind_of_path() -> None:
     for operation in single_operations():
         with populated("thread") as disks:

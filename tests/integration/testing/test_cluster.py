@@ -60,6 +60,7 @@ def written(client: KazooClient, path: str) -> None:
     client.retry(client.ensure_path, path)
 
 
+@pytest.mark.slow
 def test_a_killed_leader_stays_dead_until_it_is_started(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
@@ -330,6 +331,7 @@ def test_every_service_has_a_testing_class() -> None:
     assert all(hasattr(Cluster, name) for name in SERVICE_TYPES)
 
 
+@pytest.mark.slow
 def test_faults_from_the_command_line(cluster: Cluster) -> None:
     fault = partial(fault_at, cluster)
     leader = cluster.zookeeper.leader
@@ -478,6 +480,7 @@ def test_examples_in_other_languages(program: str, command: list[str]) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_debug_logs_have_the_protocol_messages_without_their_data() -> None:
     with Cluster(registry=3, log_level="debug") as cluster:
         url = f"http://{cluster.registry.consul.split(',')[0]}/v1"

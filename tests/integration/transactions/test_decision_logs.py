@@ -129,6 +129,7 @@ def settle(log: Any, gtids: Sequence[Gtid]) -> list[DecisionRecord]:
 
 
 class TestSettledRecords:
+    @pytest.mark.slow
     def test_they_are_paged_in_the_order_of_their_start(self, place: LogStorage) -> None:
         log, open_ = place.open(), commit(place.gtid(BEGAN + 2))
         gtids = [place.gtid(BEGAN + later) for later in (0, 0, 0.001, 1, 40, 2000, 2000.5, 9e4, 4e7)]
@@ -272,6 +273,7 @@ class TestContract:
         assert packed(decided[0]) == packed(decided[1])
         assert packed(decided[0]) == packed(do(place.open(), "records"))
 
+    @pytest.mark.slow
     def test_records_are_amended_and_forgotten_in_batches(self, place: LogStorage) -> None:
         log = place.open()
         records = [commit(place.gtid()) for _ in range(600)]
@@ -441,6 +443,7 @@ def test_closing_the_log_leaves_a_user_client_open(ours: str) -> None:
         client.close()
 
 
+@pytest.mark.slow
 def test_store_compacts_the_history_of_large_registers(store: KvService) -> None:
     """These writes are too few revisions to cause a compaction by their number."""
     with store_client(store) as client:

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from tests.support import snippets
 from tests.support.bank import Bank
 
@@ -10,6 +11,7 @@ from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
 
+@pytest.mark.slow
 def test_the_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")

@@ -120,6 +120,7 @@ def work(member: Member) -> None:
     left.close()
 
 
+@pytest.mark.slow
 def test_workload_updates_metrics(served: Served) -> None:
     for member in served.ensemble.members:
         shown = metrics(member)

@@ -11,8 +11,6 @@ from tests.support.virtual_cluster import Server, VirtualCluster
 from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID
 from quorate.net.http.message import Response
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = "operator/autopilot/configuration"
 
 
@@ -28,6 +26,7 @@ def index_of(response: Response) -> str:
     return dict(response.headers)["X-Consul-Index"]
 
 
+@pytest.mark.slow
 def test_ten_replacements_under_load_lose_nothing() -> None:
     cluster = VirtualCluster(1, 3, 10)
     running = cluster.servers[:3]
@@ -61,6 +60,7 @@ def test_ten_replacements_under_load_lose_nothing() -> None:
     assert {one["Key"] for one in held if one.get("Session") == session} >= locks
 
 
+@pytest.mark.slow
 def test_dead_servers_are_removed_down_to_three_and_return() -> None:
     cluster = VirtualCluster(1, 5, 0)
     leader, (first, second, third, _) = cluster.leader(), followers(cluster)
@@ -80,6 +80,7 @@ def test_dead_servers_are_removed_down_to_three_and_return() -> None:
     cluster.assert_nothing_is_lost([first, second])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"CleanupDeadServers": False}, {"CleanupDeadServers": True, "MinQuorum": 4}])
 def test_the_settings_keep_a_dead_server(settings: dict[str, object]) -> None:
     cluster = VirtualCluster(1, 4, 0)
@@ -118,6 +119,7 @@ def test_so_does_one_that_leaves_before_a_poll_has_shown_the_death(role: str) ->
     assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["leave", "wipe"])
 def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> None:
     cluster = VirtualCluster(1, 3, 1)
@@ -158,6 +160,7 @@ def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplo
     cluster.assert_nothing_is_lost([new])
 
 
+@pytest.mark.slow
 def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
     cluster = VirtualCluster(1, 3, 0)
     removed, other = followers(cluster)
@@ -194,6 +197,7 @@ def test_a_starting_server_removes_no_server_before_it_knows_the_anonymous_token
     assert (response.status, other.name in voters(leader)) == (500, True)
 
 
+@pytest.mark.slow
 def test_the_operator_endpoints() -> None:
     cluster = VirtualCluster(1, 3, 0)
     old, (successor, other) = cluster.leader(), followers(cluster)
@@ -209,6 +213,7 @@ def test_the_operator_endpoints() -> None:
     assert counts == [4, 2, 4, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_a_server_that_is_cut_off_ends_the_blocking_queries_that_are_not_stale(role: str) -> None:
     cluster = VirtualCluster(1, 3, 0)

@@ -5,8 +5,6 @@ from tests.support.virtual_cluster import Server, VirtualCluster
 
 from quorate.errors import UsageError
 
-pytestmark = pytest.mark.slow
-
 
 def stopped_cluster(seed: int, founders: int, spares: int = 0) -> tuple[VirtualCluster, Server, Server]:
     """Return a cluster whose servers are down, a server with all writes, and one that lacks the last ones."""
@@ -23,6 +21,7 @@ def stopped_cluster(seed: int, founders: int, spares: int = 0) -> tuple[VirtualC
     return cluster, current, lagging
 
 
+@pytest.mark.slow
 def test_a_survivor_serves_stale_reads_and_then_recovers(caplog: pytest.LogCaptureFixture) -> None:
     cluster = VirtualCluster(1, 3, 1)
     survivor, *lost, new = cluster.servers
@@ -74,6 +73,7 @@ def test_the_listed_servers_wait_for_the_best_log(caplog: pytest.LogCaptureFixtu
     cluster.assert_nothing_is_lost(listed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30)]])
 def test_a_recovery_survives_power_failures(seed: int) -> None:
     cluster, *listed = stopped_cluster(seed, 3)
@@ -107,6 +107,7 @@ def test_a_file_does_not_replace_a_cluster_that_has_its_quorum(caplog: pytest.Lo
     assert others[0].succeed("GET", "kv/meanwhile?raw") == 1
 
 
+@pytest.mark.slow
 def test_nor_one_whose_servers_it_finds_only_through_a_join_address() -> None:
     cluster = VirtualCluster(1, 2, 1)
     single, replaced, new = cluster.servers
@@ -122,6 +123,7 @@ def test_nor_one_whose_servers_it_finds_only_through_a_join_address() -> None:
     assert new.succeed("GET", "kv/meanwhile?raw") == 1
 
 
+@pytest.mark.slow
 def test_a_file_that_was_refused_does_not_take_effect_when_another_server_restarts() -> None:
     cluster = VirtualCluster(1, 3, 0)
     single, running, restarted = cluster.servers
@@ -135,6 +137,7 @@ def test_a_file_that_was_refused_does_not_take_effect_when_another_server_restar
     assert running.succeed("GET", "kv/meanwhile?raw") == 1
 
 
+@pytest.mark.slow
 def test_nor_does_it_take_effect_in_a_partition_but_only_at_the_next_start() -> None:
     cluster = VirtualCluster(1, 3, 0)
     single, *others = cluster.servers
@@ -154,6 +157,7 @@ def test_nor_does_it_take_effect_in_a_partition_but_only_at_the_next_start() -> 
     cluster.await_voters([single])
 
 
+@pytest.mark.slow
 def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_data() -> None:
     cluster = VirtualCluster(1, 2, 0)
     left, last = cluster.servers

@@ -214,7 +214,6 @@ def test_all_sentinels_may_lose_their_state_in_turn() -> None:
     assert group.voters[1].value == b"kept"
 
 
-@pytest.mark.slow
 def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group = Group(members=[1, 2], sentinels=5)
     group.run_for(4 * SECOND)

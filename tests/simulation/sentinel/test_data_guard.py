@@ -10,8 +10,6 @@ from quorate.simulation.sentinel.options import ADDRESS_REUSED
 from quorate.simulation.sentinel.persistence import RedisDisk
 from quorate.simulation.sentinel.run import SIMULATION
 
-pytestmark = pytest.mark.slow
-
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
 FOREIGN = {b"foreign": b"1"}
 
@@ -75,6 +73,7 @@ def test_demoted_master_is_restored_if_no_replica_has_its_data(keeps_data: bool)
     assert (b"ours" in scenario.world.redis_disks[SECOND_SERVER].data) == keeps_data
 
 
+@pytest.mark.slow
 def test_demoted_master_is_not_restored_while_a_replica_that_may_have_the_data_is_down() -> None:
     scenario = protected(2)
     scenario.run_for(SECOND)
@@ -87,6 +86,7 @@ def test_demoted_master_is_not_restored_while_a_replica_that_may_have_the_data_i
     assert b"ours" in scenario.world.redis_disks[FIRST].data
 
 
+@pytest.mark.slow
 def test_master_that_restarts_empty_as_its_own_replica_is_replaced() -> None:
     """It enters SDOWN only after two info-periods, which here is more than ten times down-after."""
     scenario = Scenario(replicas=1, writers=0, down_after=SECOND)
@@ -97,6 +97,7 @@ def test_master_that_restarts_empty_as_its_own_replica_is_replaced() -> None:
     assert b"ours" in world.redis_disks[FIRST].data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_data", [False, True])
 def test_master_that_follows_a_stale_replica_is_restored_only_with_that_data(keeps_data: bool) -> None:
     scenario = filled(1)
@@ -115,6 +116,7 @@ def test_master_that_follows_a_stale_replica_is_restored_only_with_that_data(kee
     assert set(world.redis_disks[SECOND_SERVER].data) == ({b"ours", b"later"} if keeps_data else {b"ours"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manual", [False, True])
 def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bool) -> None:
     scenario = filled(1)
@@ -131,6 +133,7 @@ def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bo
     scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data, (5 if manual else 40) * SECOND)
 
 
+@pytest.mark.slow
 def test_demoted_master_that_crashes_is_replaced_at_the_first_attempt() -> None:
     scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND)
     send(scenario, FIRST, "SET", "ours", 1)
@@ -144,6 +147,7 @@ def test_demoted_master_that_crashes_is_replaced_at_the_first_attempt() -> None:
     assert "-failover-abort-no-good-slave" not in events(scenario)
 
 
+@pytest.mark.slow
 def test_master_that_restarted_stale_is_not_restored_over_a_replica_that_it_never_fed() -> None:
     scenario = filled(1)
     world = scenario.world
@@ -161,6 +165,7 @@ def test_master_that_restarted_stale_is_not_restored_over_a_replica_that_it_neve
     scenario.until(lambda: b"later" in world.redis_disks[FIRST].data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disconnects", [False, True])
 def test_master_that_gets_its_role_back_during_the_election_stays(disconnects: bool) -> None:
     scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, disk_latency=10 * MILLISECOND)
@@ -190,6 +195,7 @@ def rediscover_a_silent_replica(scenario: Scenario) -> None:
     scenario.kill(SECOND_SERVER)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("master_returns", [False, True])
 def test_replica_that_restarts_with_its_data_before_its_first_info_is_promoted(master_returns: bool) -> None:
     scenario = protected(1)
@@ -205,6 +211,7 @@ def test_replica_that_restarts_with_its_data_before_its_first_info_is_promoted(m
     assert b"ours" in world.redis_disks[SECOND_SERVER].data
 
 
+@pytest.mark.slow
 def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart() -> None:
     scenario = protected(1)
     world = scenario.world
@@ -223,6 +230,7 @@ def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart(
     scenario.until(lambda: world.leader() == SECOND_SERVER)
 
 
+@pytest.mark.slow
 def test_replica_that_restarts_empty_before_its_first_info_is_not_promoted() -> None:
     scenario = protected(1)
     rediscover_a_silent_replica(scenario)
@@ -248,6 +256,7 @@ def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> No
     assert scenario.world.leader() == FIRST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot: bool) -> None:
     scenario = protected(1)
@@ -262,6 +271,7 @@ def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot:
     assert not events(scenario) & {"+stranger", "+data-conflict"}
 
 
+@pytest.mark.slow
 def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
     scenario = filled(1)
     disk = RedisDisk(None)
@@ -292,6 +302,7 @@ def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written:
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
 
 
+@pytest.mark.slow
 def test_returning_master_is_demoted_if_clients_have_emptied_the_new_one() -> None:
     scenario = protected(1)
     scenario.kill(FIRST)
@@ -302,6 +313,7 @@ def test_returning_master_is_demoted_if_clients_have_emptied_the_new_one() -> No
     scenario.until(lambda: not scenario.world.disagreement(), 11 * SECOND)
 
 
+@pytest.mark.slow
 def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> None:
     """Its file is read-only and names no master, and a proxy sends writes to any server with the master role."""
     scenario = protected(1)
@@ -314,6 +326,7 @@ def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> 
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
 
 
+@pytest.mark.slow
 def test_replica_that_restarts_empty_as_a_master_and_receives_writes_is_demoted() -> None:
     scenario = protected(1)
     scenario.world.options["keeps_data"] = False
@@ -322,6 +335,7 @@ def test_replica_that_restarts_empty_as_a_master_and_receives_writes_is_demoted(
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("append_only", [False, True])
 def test_server_that_restarts_empty_is_not_promoted_for_a_stray_write(append_only: bool) -> None:
     scenario = protected(1)
@@ -352,6 +366,7 @@ def test_restarted_sentinels_prefer_a_replica_to_a_diverged_master() -> None:
     assert scenario.world.leader() == SECOND_SERVER
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 def test_lagging_replica_loses_to_one_that_a_dead_leader_has_promoted(restarted: bool) -> None:
     scenario = filled(2)
@@ -372,6 +387,7 @@ def test_lagging_replica_loses_to_one_that_a_dead_leader_has_promoted(restarted:
     scenario.until(lambda: b"later" in world.redis_disks[THIRD_SERVER].data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promoted", [SECOND_SERVER, THIRD_SERVER])
 def test_restarted_replica_loses_to_one_that_a_dead_leader_has_promoted(promoted: int) -> None:
     scenario = filled(2)
@@ -388,6 +404,7 @@ def test_restarted_replica_loses_to_one_that_a_dead_leader_has_promoted(promoted
     assert world.leader() == promoted
 
 
+@pytest.mark.slow
 def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:
     scenario = filled(1)
     scenario.run_for(2 * SECOND)
@@ -404,6 +421,7 @@ def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
 
 
+@pytest.mark.slow
 def test_replica_that_restarts_empty_and_then_loads_a_backup_is_promoted() -> None:
     scenario = protected(1)
     scenario.kill(FIRST)
@@ -417,6 +435,7 @@ def test_replica_that_restarts_empty_and_then_loads_a_backup_is_promoted() -> No
     scenario.until(lambda: scenario.world.leader() == SECOND_SERVER)
 
 
+@pytest.mark.slow
 def test_failover_continues_without_the_data_once_protection_is_off(caplog: pytest.LogCaptureFixture) -> None:
     scenario = protected(1)
     scenario.kill(FIRST)
@@ -462,6 +481,7 @@ def test_stranger_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
     assert (scenario.world.leader(), scenario.server(THIRD_SERVER).master, disk.data) == (SECOND_SERVER, None, FOREIGN)
 
 
+@pytest.mark.slow
 def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
     scenario = protected(1)
     restart(scenario, SECOND_SERVER, foreign_disk())
@@ -474,6 +494,7 @@ def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
     scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 3 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("setting", "value"), [("strict", True), ("protect_data", False)])
 def test_strangers_are_forgotten_if_the_settings_change(setting: str, value: bool) -> None:
     scenario = protected(1)
@@ -484,6 +505,7 @@ def test_strangers_are_forgotten_if_the_settings_change(setting: str, value: boo
     scenario.until(lambda: not replica.stranger, 2 * SECOND)
 
 
+@pytest.mark.slow
 def test_replica_of_a_stranger_is_a_stranger() -> None:
     scenario = protected(2)
     restart(scenario, SECOND_SERVER, foreign_disk())
@@ -494,6 +516,7 @@ def test_replica_of_a_stranger_is_a_stranger() -> None:
     assert (scenario.world.leader(), scenario.world.redis_disks[THIRD_SERVER].data) == (FIRST, FOREIGN)
 
 
+@pytest.mark.slow
 def test_simulation_ends_with_a_stranger() -> None:
     calm = {"strict": False, "keeps_data": True, "enabled": [], "duration": SECOND, "again": True, "damage": 0}
     assert not SIMULATION.run(1, {**calm, "default_ending": ADDRESS_REUSED}).failure
@@ -502,6 +525,7 @@ def test_simulation_ends_with_a_stranger() -> None:
 # ---- Without protect-data
 
 
+@pytest.mark.slow
 def test_empty_replica_is_promoted_if_it_is_the_only_one() -> None:
     scenario = filled(1)
     scenario.kill(FIRST)
@@ -530,6 +554,7 @@ def test_replica_with_data_outranks_an_empty_one_of_better_priority(state: str) 
     assert b"ours" in world.redis_disks[SECOND_SERVER].data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("master_returns", [False, True])
 def test_empty_replica_that_starts_first_waits_for_twice_the_failover_timeout(master_returns: bool) -> None:
     scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, failover_timeout=10 * SECOND)
@@ -556,6 +581,7 @@ def test_working_master_is_not_given_up_for_an_empty_replica() -> None:
     assert str(scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster")).startswith("NOGOODSLAVE")
 
 
+@pytest.mark.slow
 def test_demoted_master_with_data_outranks_an_empty_replica_while_another_is_down() -> None:
     scenario = filled(2)
     scenario.kill(THIRD_SERVER)
@@ -563,6 +589,7 @@ def test_demoted_master_with_data_outranks_an_empty_replica_while_another_is_dow
     scenario.until(lambda: b"ours" in scenario.world.redis_disks[SECOND_SERVER].data, 35 * SECOND)
 
 
+@pytest.mark.slow
 def test_returning_master_is_demoted_although_the_new_one_restarted_empty() -> None:
     scenario = filled(1)
     scenario.kill(FIRST)
@@ -573,6 +600,7 @@ def test_returning_master_is_demoted_although_the_new_one_restarted_empty() -> N
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
+@pytest.mark.slow
 def test_replica_that_restarts_as_a_master_from_an_unknown_snapshot_is_demoted_in_time() -> None:
     scenario = filled(1)
     disk = RedisDisk(None)
@@ -581,6 +609,7 @@ def test_replica_that_restarts_as_a_master_from_an_unknown_snapshot_is_demoted_i
     scenario.until(lambda: b"ours" in disk.data, 9500 * MILLISECOND)  # redis-sentinel needs 10 s or more.
 
 
+@pytest.mark.slow
 def test_replica_that_starts_before_its_master_does_not_wipe_the_later_writes() -> None:
     """The servers are stopped and started, replica first. redis-sentinel retries too late to lose them."""
     scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
@@ -595,6 +624,7 @@ def test_replica_that_starts_before_its_master_does_not_wipe_the_later_writes() 
     assert b"later" in world.redis_disks[world.leader()].data
 
 
+@pytest.mark.slow
 def test_replica_that_was_cut_off_does_not_wipe_the_later_writes() -> None:
     """It is reachable again while the master restarts. redis-sentinel retries too late to lose them."""
     scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)

@@ -118,7 +118,6 @@ def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
 
 
-@pytest.mark.slow
 def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_most() -> None:
     scenario = Scenario(writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
     world = scenario.world
@@ -161,7 +160,6 @@ def test_paused_sentinel_enters_tilt_mode() -> None:
     scenario.until(lambda: not monitor.tilt.active, 31 * SECOND)
 
 
-@pytest.mark.slow
 def test_sentinel_votes_once_per_epoch_after_saving() -> None:
     scenario = Scenario()
     monitor = scenario.monitor(1)
@@ -191,7 +189,6 @@ def test_returning_replica_is_pointed_to_the_new_master() -> None:
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
     """The old address with the new config epoch would never be corrected by a hello."""

@@ -10,8 +10,6 @@ from quorate.sentinel.protocol.resp import command
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.client import RedisCall
 
-pytestmark = pytest.mark.slow
-
 STALL_MS = 5000
 
 
@@ -82,6 +80,7 @@ def check_refused(scenario: Scenario) -> None:
     assert scenario.world.leader() == FIRST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [hang, pause_all, run_script, crash, reload])
 @pytest.mark.parametrize("coordinated", [False, True])
 def test_master_that_cannot_take_part(fault: Callable[[Scenario], None], coordinated: bool) -> None:
@@ -102,6 +101,7 @@ def test_master_with_paused_writes_hands_over(coordinated: bool) -> None:
     check_writes(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trips", [0, 2, 4])
 @pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["pause", "demote"])
 def test_master_that_hangs_at_any_step_is_replaced(round_trips: int, denied: set[bytes]) -> None:
@@ -115,6 +115,7 @@ def test_master_that_hangs_at_any_step_is_replaced(round_trips: int, denied: set
     scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trips", [0, 2, 4])
 def test_closed_connection_does_not_force_the_failover(round_trips: int) -> None:
     scenario = patient()
@@ -127,6 +128,7 @@ def test_closed_connection_does_not_force_the_failover(round_trips: int) -> None
     check_writes(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["pause", "demote"])
 def test_lagging_replica_is_promoted_and_the_master_is_demoted_at_once(denied: set[bytes]) -> None:
     scenario = patient()
@@ -138,6 +140,7 @@ def test_lagging_replica_is_promoted_and_the_master_is_demoted_at_once(denied: s
     check_forced(scenario)
 
 
+@pytest.mark.slow
 def test_master_of_an_earlier_failover_follows_the_new_master() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST).priority = 0
@@ -166,6 +169,7 @@ def test_repeated_request_does_not_return_to_the_old_master(sentinel: int) -> No
     assert scenario.world.leader() != stopping
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sentinel", [1, 2])
 def test_repeated_request_is_refused_if_only_the_old_master_could_take_over(sentinel: int) -> None:
     scenario = patient()
@@ -177,6 +181,7 @@ def test_repeated_request_is_refused_if_only_the_old_master_could_take_over(sent
     scenario.until(lambda: scenario.world.leader() == FIRST, SECOND)
 
 
+@pytest.mark.slow
 def test_repeated_request_does_not_return_to_an_old_master_with_the_best_priority() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST).priority = 1
@@ -196,6 +201,7 @@ def test_pause_lasts_until_a_slow_promotion_is_done() -> None:
     check_writes(scenario)
 
 
+@pytest.mark.slow
 def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST + 1).priority = 1
@@ -206,6 +212,7 @@ def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
     assert scenario.world.leader() == FIRST + 2
 
 
+@pytest.mark.slow
 def test_replica_that_has_caught_up_is_promoted_if_the_preferred_one_lags() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST + 1).priority = 1
@@ -220,6 +227,7 @@ def test_replica_that_has_caught_up_is_promoted_if_the_preferred_one_lags() -> N
     assert b"acknowledged" in scenario.world.redis_disks[scenario.world.leader()].data
 
 
+@pytest.mark.slow
 def test_working_master_is_not_replaced_by_a_returning_one_in_its_full_sync() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST)
@@ -254,6 +262,7 @@ def test_reset_during_a_handover_restores_the_master() -> None:
     scenario.until(lambda: scenario.server(FIRST).master is None, SECOND)
 
 
+@pytest.mark.slow
 def test_master_that_is_marked_down_refuses_only_a_coordinated_failover() -> None:
     scenario = Scenario(quorum=3, writers=0)
     scenario.kill(3)
@@ -265,6 +274,7 @@ def test_master_that_is_marked_down_refuses_only_a_coordinated_failover() -> Non
     assert "+failover-forced" in scenario.event_names(1)
 
 
+@pytest.mark.slow
 def test_masters_own_failover_is_aborted_before_the_handover() -> None:
     scenario = patient()
     start_own_failover(scenario)
@@ -273,6 +283,7 @@ def test_masters_own_failover_is_aborted_before_the_handover() -> None:
     check_writes(scenario)
 
 
+@pytest.mark.slow
 def test_own_failover_of_a_returning_master_is_aborted() -> None:
     scenario = Scenario(writers=0)
     start_own_failover(scenario)
@@ -281,6 +292,7 @@ def test_own_failover_of_a_returning_master_is_aborted() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
 
 
+@pytest.mark.slow
 def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     scenario = patient()
     start_own_failover(scenario)
@@ -293,6 +305,7 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
     check_forced(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sentinels", "requests"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
 def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
     scenario = Scenario(sentinels=sentinels, replicas=2)
@@ -303,6 +316,7 @@ def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int)
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1
 
 
+@pytest.mark.slow
 def test_request_survives_the_elections_for_other_masters() -> None:
     """All masters share the current epoch, and a sentinel does not vote in an older one."""
     scenario = patient()
@@ -312,6 +326,7 @@ def test_request_survives_the_elections_for_other_masters() -> None:
     scenario.until(lambda: scenario.world.leader() != FIRST, 5 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay_ms", [50, 500])
 def test_request_survives_a_coordinated_failover_that_aborts(delay_ms: int) -> None:
     scenario = patient()
@@ -322,6 +337,7 @@ def test_request_survives_a_coordinated_failover_that_aborts(delay_ms: int) -> N
     scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
 
 
+@pytest.mark.slow
 def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
     scenario = patient(2)
     hang(scenario)
@@ -333,6 +349,7 @@ def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1
 
 
+@pytest.mark.slow
 def test_late_request_waits_for_the_objection_of_a_slow_leader() -> None:
     scenario = patient(2)
     hang(scenario)

@@ -7,8 +7,6 @@ from quorate.sentinel.monitor.instances import S_DOWN
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.world import address_of, name_of
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = 10 * SECOND
 """The duration of a slow lookup. down-after-milliseconds is 500."""
 
@@ -34,6 +32,7 @@ def suspicions(scenario: Scenario) -> list[str]:
     return [text for _, _, text in scenario.events if text.startswith("+sdown master")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", [False, True])
 def test_slow_lookup_does_not_delay_reconnection(scenario: Scenario, failing: bool) -> None:
     scenario.world.dns.behave(TIMEOUT, failing)
@@ -45,12 +44,14 @@ def test_slow_lookup_does_not_delay_reconnection(scenario: Scenario, failing: bo
     assert suspicions(scenario) == []
 
 
+@pytest.mark.slow
 def test_dead_master_is_replaced_while_lookups_hang(scenario: Scenario) -> None:
     scenario.world.dns.behave(TIMEOUT, True)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, TIMEOUT // 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", [False, True])
 def test_first_lookup_does_not_count_as_down_time(scenario: Scenario, failing: bool) -> None:
     scenario.world.dns.behave(TIMEOUT, failing)
@@ -63,12 +64,14 @@ def test_first_lookup_does_not_count_as_down_time(scenario: Scenario, failing: b
     assert suspicions(scenario) == []
 
 
+@pytest.mark.slow
 def test_master_with_nonexistent_name_is_down(scenario: Scenario) -> None:
     scenario.world.dns.records[name_of(FIRST)] = []
     restart_sentinels(scenario)
     scenario.until(lambda: scenario.master(1).flags & S_DOWN, SECOND)
 
 
+@pytest.mark.slow
 def test_replicas_confirm_failure_of_an_unresolved_master(scenario: Scenario) -> None:
     scenario.world.dns.behave(SECOND, True)
     restart_sentinels(scenario)
@@ -76,6 +79,7 @@ def test_replicas_confirm_failure_of_an_unresolved_master(scenario: Scenario) ->
     scenario.until(lambda: scenario.master(1).flags & S_DOWN)
 
 
+@pytest.mark.slow
 def test_new_address_is_used_when_lookups_recover(scenario: Scenario) -> None:
     """The old address keeps accepting connections, as if another server had taken it over."""
     scenario.world.invariants.stepped = lambda sid, monitor: None  # type: ignore[method-assign]
@@ -87,6 +91,7 @@ def test_new_address_is_used_when_lookups_recover(scenario: Scenario) -> None:
     scenario.until(lambda: any(scenario.master(sid).address.ip == address_of(FIRST + 1) for sid in (1, 2, 3)))
 
 
+@pytest.mark.slow
 def test_working_address_is_kept_if_the_name_has_several(scenario: Scenario) -> None:
     scenario.world.dns.records[name_of(FIRST)].append(address_of(FIRST + 1))
     scenario.world.dns.records[name_of(FIRST)].reverse()

@@ -11,8 +11,6 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.acl import User
 from quorate.simulation.sentinel.world import MASTER
 
-pytestmark = pytest.mark.slow
-
 
 class Strict(Scenario):
     """A strict deployment in which all replicas have joined the set."""
@@ -92,6 +90,7 @@ class Strict(Scenario):
         assert any(reason in text for text in self.texts("-strict-error"))
 
 
+@pytest.mark.slow
 def test_failover_has_the_usual_events_and_takes_less_than_100_ms() -> None:
     scenario = Strict()
     leader, killed_at = scenario.leading(), scenario.now
@@ -107,6 +106,7 @@ def test_failover_has_the_usual_events_and_takes_less_than_100_ms() -> None:
     )
 
 
+@pytest.mark.slow
 def test_failover_is_as_fast_if_the_leader_dies_with_the_master() -> None:
     scenario = Strict()
     killed_at = scenario.now
@@ -127,6 +127,7 @@ def test_failover_waits_for_a_member_that_may_be_ahead() -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_aborted_failovers_do_not_delay_one_that_can_succeed() -> None:
     scenario = Strict()
     for sid in scenario.world.sentinels:
@@ -135,6 +136,7 @@ def test_aborted_failovers_do_not_delay_one_that_can_succeed() -> None:
     scenario.until(lambda: scenario.texts("+switch-master"), SECOND)
 
 
+@pytest.mark.slow
 def test_failover_does_not_need_a_replica_that_has_left() -> None:
     scenario = Strict(replicas=3)
     scenario.kill(FIRST + 1)
@@ -164,6 +166,7 @@ def test_master_that_restarts_with_less_data_is_replaced_at_once(age: int) -> No
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_restart_of_the_master_and_a_member_needs_the_operator() -> None:
     scenario = Strict()
     scenario.restart(FIRST)
@@ -179,6 +182,7 @@ def test_restart_of_the_master_and_a_member_needs_the_operator() -> None:
     scenario.wait_for_writes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forwarded", [False, True])
 def test_recover_replies_after_its_commit(forwarded: bool) -> None:
     """The commit needs the vote of the sentinel that has forwarded the command, and that waits for the reply."""
@@ -193,6 +197,7 @@ def test_recover_replies_after_its_commit(forwarded: bool) -> None:
     assert (master.host, master.port) == scenario.world.address(FIRST + 1)
 
 
+@pytest.mark.slow
 def test_recover_does_not_take_the_placeholder_offset_of_a_restarted_replica_for_data() -> None:
     """Such a replica reports offset 1, but begins at 0 as a master. Its replicas must not be below the floor."""
     scenario = Strict(replicas=1, think=100 * MILLISECOND)
@@ -218,6 +223,7 @@ def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "code"), [("majority", "NOQUORUM"), ("leader", "NOQUORUM"), ("server", "ERR"), ("repeated", "ERR")]
 )
@@ -233,6 +239,7 @@ def test_recover_that_is_not_committed_replies_with_an_error(fault: str, code: s
     assert [reply and reply.code for reply in replies] == [code]
 
 
+@pytest.mark.slow
 def test_group_that_has_lost_its_servers_to_another_leaves_a_restarted_one_alone() -> None:
     scenario = Strict(think=100 * MILLISECOND)
     for sid in scenario.world.servers:
@@ -251,6 +258,7 @@ def test_group_that_has_lost_its_servers_to_another_leaves_a_restarted_one_alone
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
     """Their initial files name the first master, which has become a replica and then restarted empty as a master."""
     scenario = Strict(down_after=SECOND, think=100 * MILLISECOND)
@@ -271,6 +279,7 @@ def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("age", "late"), [(2, False), (1000, True)])
 def test_new_sentinels_do_not_give_restarted_servers_a_master_with_less_data(age: int, late: bool) -> None:
     """After a power failure, no server has an epoch that shows the earlier sentinels."""
@@ -291,6 +300,7 @@ def test_new_sentinels_do_not_give_restarted_servers_a_master_with_less_data(age
     assert world.leader() == FIRST + 1
 
 
+@pytest.mark.slow
 def test_first_master_that_is_down_is_reported() -> None:
     scenario = Strict(think=100 * MILLISECOND)
     scenario.wipe_sentinels()
@@ -298,6 +308,7 @@ def test_first_master_that_is_down_is_reported() -> None:
     scenario.until_reported("is down, and there is no in-sync set yet")
 
 
+@pytest.mark.slow
 def test_recover_takes_the_servers_from_another_group_only_once() -> None:
     """Otherwise, two groups that have both run the command would give orders in turn."""
     scenario = Strict(think=100 * MILLISECOND)
@@ -311,6 +322,7 @@ def test_recover_takes_the_servers_from_another_group_only_once() -> None:
     scenario.until_set(FIRST, FIRST + 2)
 
 
+@pytest.mark.slow
 def test_sentinel_that_becomes_strict_keeps_asking_whether_the_master_is_down() -> None:
     scenario = Strict(quorum=3, think=100 * MILLISECOND)
     monitor, master = scenario.monitor(1), scenario.master(1)
@@ -322,6 +334,7 @@ def test_sentinel_that_becomes_strict_keeps_asking_whether_the_master_is_down() 
     scenario.until(lambda: master.flags & O_DOWN, 5 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["+elected-leader", "-in-sync", "+promoted-slave"])
 def test_failover_completes_after_its_leader_dies(step: str) -> None:
     scenario = Strict()
@@ -331,6 +344,7 @@ def test_failover_completes_after_its_leader_dies(step: str) -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_planned_failover_keeps_the_old_master_in_the_set() -> None:
     scenario = Strict()
     assert scenario.execute(scenario.leading(), "SENTINEL", "FAILOVER", MASTER) == "OK"
@@ -339,6 +353,7 @@ def test_planned_failover_keeps_the_old_master_in_the_set() -> None:
     assert scenario.texts("-in-sync") == []
 
 
+@pytest.mark.slow
 def test_planned_failover_of_a_hung_master_is_aborted_in_time() -> None:
     scenario = Strict(down_after=2 * SECOND)
     scenario.world.machines[FIRST].pause(scenario.now + 1500 * MILLISECOND)
@@ -348,6 +363,7 @@ def test_planned_failover_of_a_hung_master_is_aborted_in_time() -> None:
     assert scenario.world.leader() == FIRST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("user", "rules", "reason"),
     [
@@ -364,6 +380,7 @@ def test_server_that_is_not_set_up_is_reported_and_stays_outside(user: bytes, ru
     scenario.until_set(FIRST, FIRST + 2)
 
 
+@pytest.mark.slow
 def test_password_that_config_rewrite_has_saved_with_the_epoch_is_reported() -> None:
     scenario = Strict()
     disk = scenario.world.redis_disks[FIRST + 1]
@@ -375,6 +392,7 @@ def test_password_that_config_rewrite_has_saved_with_the_epoch_is_reported() -> 
     scenario.until(lambda: any("without a password" in text for text in scenario.texts("-strict-error")), 2 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", ["master", "replica"])
 def test_password_that_an_operator_has_reset_is_set_again(changed: str) -> None:
     """``ACL LOAD`` does this on a master. On Redis 8 and Valkey 9, it leaves the leader's connection open."""
@@ -387,6 +405,7 @@ def test_password_that_an_operator_has_reset_is_set_again(changed: str) -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_any_sentinel_takes_a_planned_failover() -> None:
     scenario = Strict()
     follower = scenario.followers()[0]

@@ -8,8 +8,6 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
-pytestmark = pytest.mark.slow
-
 REPLICAS = (FIRST + 1, FIRST + 2)
 
 
@@ -35,6 +33,7 @@ def check_writes(scenario: Scenario) -> None:
     assert [key for writer in writers for key in writer.acknowledged if key not in kept] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("permissions", ["CLIENT|PAUSE", "CLIENT", "CLIENT|PAUSE CONFIG", "CONFIG", "CLIENT|KILL"])
 def test_missing_permissions_lose_no_write(permissions: str) -> None:
     scenario = without(permissions)
@@ -47,6 +46,7 @@ def test_missing_permissions_lose_no_write(permissions: str) -> None:
         assert scenario.world.redis_disks[FIRST].master == scenario.world.address(new)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("second", [("NO", "ONE"), (f"10.0.0.{REPLICAS[0]}", "6379")])
 def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
     scenario = without("")
@@ -59,6 +59,7 @@ def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
     assert "-failover-abort-no-good-slave" in scenario.event_names(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("permissions", ["", "CLIENT|PAUSE"])
 @pytest.mark.parametrize("fault", ["lags", "dies"])
 def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: str) -> None:
@@ -80,6 +81,7 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
     assert scenario.world.leader() == FIRST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "forced"), [("7.0.15", True), ("6.2.14", False)])
 def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forced: bool) -> None:
     scenario = without("CLIENT|PAUSE")
@@ -96,6 +98,7 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forc
     assert ("+failover-forced" in scenario.event_names(1)) == forced
 
 
+@pytest.mark.slow
 def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
     scenario.monitor(1).failover(scenario.master(1), coordinated=True)
@@ -104,6 +107,7 @@ def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogC
     check_writes(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("word", "permissions"), [("COORDINATED", ""), ("coordinated", "CLIENT|PAUSE FAILOVER")])
 def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
     scenario = without(permissions)
@@ -114,6 +118,7 @@ def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
     check_writes(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("older", REPLICAS)
 @pytest.mark.parametrize("version", ["7.0.15", "7.2.4"])
 def test_replica_with_the_most_compatible_rdb_version_is_selected(
@@ -139,6 +144,7 @@ def test_unparsable_version_excludes_no_replica(number: str) -> None:
     assert can_load_rdb("redis 6.2.14", f"redis {number}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(seed, writers=0)
@@ -159,6 +165,7 @@ def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest
     assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
 
 
+@pytest.mark.slow
 def test_connection_loss_during_demotion_leaves_a_master() -> None:
     scenario = without("CLIENT|PAUSE")
     scenario.monitor(1).failover(scenario.master(1))

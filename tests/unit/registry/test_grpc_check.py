@@ -3,6 +3,8 @@
 import gc
 from unittest.mock import Mock
 
+import pytest
+
 from quorate.registry.health.grpc import GrpcCheck
 
 
@@ -24,6 +26,7 @@ def run_check(response: bytes) -> list[str]:
     return results
 
 
+@pytest.mark.slow
 def test_a_finished_check_leaves_no_http2_state_for_the_garbage_collector() -> None:
     run_check(SETTINGS + SERVING)
     gc.collect()

@@ -50,6 +50,7 @@ def test_version_table_matches_the_schemas() -> None:
             assert response.last >= versions[1], name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", names())
 def test_message_round_trip(name: str) -> None:
     random = Random(name)
