@@ -507,3 +507,18 @@ def test_logs_are_not_settled_during_the_last_step_of_a_move(switches: list[Repl
     assert settled == []
     switches[0].end()
     nodes.until(lambda: bool(settled), 1)
+
+
+def test_loss_is_handled_as_soon_as_another_directory_has_the_new_log() -> None:
+    nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
+    for name in ("t", "moved"):
+        create_filled_topic(nodes, [2], name)
+    move(nodes, 2, "moved", "one")
+    nodes.advance(1)
+    nodes.stop(2)
+    nodes.files(2, "one").discard("t-0")
+    nodes.start(2)
+    nodes.until(lambda: "t-0" in nodes.files(2, "two").list(""))
+    broker = nodes.nodes[2].broker
+    assert broker is not None
+    assert not any(each.missing for each in broker.directories)
