@@ -110,6 +110,7 @@ nav:
       - verification/corruption-matrix.md
       - verification/operator-matrix.md
       - verification/planted-bugs.md
+      - verification/mutation-testing.md
       - verification/bugs-found.md
   - Benchmarks:
       - Overview: benchmarks.md

@@ -34,8 +34,8 @@ SAFETY_CODE = """
     zookeeper/protocol/acl.py zookeeper/server/auth.py zookeeper/tree/permissions.py
 """
 TIERS = ("tests/integration", "tests/simulation", "tests/unit")
-SELECTION = ("-m", "not soak and not compat")
-"""The tests of ``make test`` and ``make test-slow``."""
+SELECTION = ("-m", "not soak and not compat", "--ignore=tests/integration/harness")
+"""The tests of ``make test`` and ``make test-slow``. Those of the test tools expect the package in ``src``."""
 
 
 def _arguments() -> argparse.Namespace:
