@@ -11,15 +11,27 @@ from tests.unit.consensus.paxos.harness import (
     Node,
     chunk,
     commands,
+    configuration,
     members,
     only,
     snapshot_file,
 )
+from tests.unit.consensus.zab.ports import Ports
 
 from quorate.consensus.paxos import snapshots, wire
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.messages import Accept, Behind, Heartbeat, Kind, Nack, PaxosEntry, Prepare, Probe
+from quorate.consensus.paxos.messages import (
+    Accept,
+    AcceptSync,
+    Behind,
+    Heartbeat,
+    Kind,
+    Nack,
+    PaxosEntry,
+    Prepare,
+    Probe,
+)
 from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
 from quorate.consensus.terms import Term, TermHistory
@@ -229,3 +241,38 @@ def test_turn_of_an_eager_member_counts_from_the_change_of_its_connections() -> 
     clock.spend(200)
     host.link_down(3)
     assert peer.deadline() == clock.now() + 50 * MILLISECOND
+
+
+def test_host_dials_its_members_reports_roles_and_closes_its_port() -> None:
+    network, disk = Ports(), ManualDisk()
+    roles: list[None] = []
+    settings = HostSettings(9, members(2, 3, 9), ("", 7000), groups=(1, 2), preallocate=0)
+    host = Host(network, disk, disk, settings, lambda *_, **__: Letters(), pytest.fail, lambda: roles.append(None))
+    host.start()
+    disk.work()
+    assert network.dialled == ["10.0.0.2", "10.0.0.3"]
+    network.go()
+    for message in (Prepare(OLD, 0, 0, 0), AcceptSync(OLD, 1, (configuration(2, 3, 4, 9),), 0)):
+        host.received(2, b"".join(wire.pack(GROUP, message)))
+    host.touch(host.groups[2])
+    network.go()
+    host.stop()
+    assert (network.dialled[2:], len(roles), network.ports) == (["10.0.0.4"], 1, {})
+
+
+def test_forwarded_read_fails_with_the_connection_to_the_leader() -> None:
+    node = Node()
+    node.follow(OLD, (), 0)
+    node.group.read("key")
+    node.run()
+    node.host.link_down(2)
+    node.run()
+    assert node.service.reads == {"key": None}
+
+
+def test_recovered_log_counts_for_the_next_snapshot() -> None:
+    node = Node(snapshot_bytes=4)
+    node.follow(OLD, commands("abcd"), 0)
+    node = node.restarted()
+    node.follow(OLD, commands("abcd"), 1)
+    assert snapshots.indices(node.snapshot_disk, GROUP) == [1]
