@@ -400,3 +400,24 @@ def test_deadlock_needs_a_reply_from_each_of_our_replicas(state: str, expected: 
     elif state == "foreign":
         bench.reboot(bench.replicas[1], master=FOREIGN, link_up=True)
     assert is_deadlocked(bench) == expected
+
+
+def test_loss_counts_although_the_replica_reported_the_new_process_first() -> None:
+    bench = Bench(1, 0).start()
+    server = bench.replicas[0]
+    bench.server.restart(keys=False, replid=OTHER, running=False)
+    bench.report(server, replid=OTHER)
+    bench.server.running = True
+    bench.until(lambda: bench.master.replid == OTHER)
+    bench.reboot(server)
+    bench.report(bench.server, master=SECOND, keys=True, **WAS_UP)
+    assert not is_deadlocked(bench)
+
+
+def test_loss_in_strict_mode_leaves_no_conflict_for_the_default_mode() -> None:
+    """The leader or SENTINEL RECOVER has already decided which data is kept."""
+    bench, server = guarded()
+    bench.settings.strict = True
+    bench.reboot(bench.server, **REFILLED)
+    bench.settings.strict = False
+    assert not would_lose_data(bench.replica(server), bench.master)

@@ -1,12 +1,13 @@
 """The agreement of a strict master among real sentinels: its value, its leader, its voters and its transport."""
 
 import pytest
-from tests.unit.sentinel.monitor_bench import DENIED, ME, OUTSIDER
+from tests.unit.sentinel.monitor_bench import DENIED, ME, OUTSIDER, Server
 from tests.unit.sentinel.strict_bench import GROUP, Group, StrictBench, saved_state
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError, UsageError
-from quorate.sentinel.config.agreement_state import VALUE_MAX
+from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState, Snapshot
+from quorate.sentinel.monitor.agreement import transport
 from quorate.sentinel.monitor.agreement.group import PROPOSALS_MAX
 from quorate.sentinel.monitor.agreement.replica import KEPT_ENTRIES
 from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
@@ -82,7 +83,7 @@ def test_leader_without_a_majority_fails_its_proposal_and_gives_up_the_servers()
     outcome = propose(bench, 10)
     bench.until(lambda: outcome == [False], 400)
     assert (bench.agreement.leading, bench.agreement.leader) == (False, "")
-    assert bench.obstacle.startswith(("no-leader", "no-quorum"))
+    assert bench.obstacle.startswith("no-leader the voters have no leader")
     group.stop(second)
     group.stop(third)
     group.go(5)
@@ -97,6 +98,9 @@ def test_lagging_voter_catches_up_from_a_snapshot() -> None:
     for epoch in range(10, 12 + KEPT_ENTRIES):
         propose(group.benches[leader], epoch)
         group.go(4)
+    replica = group.benches[leader].agreement.replica
+    assert replica is not None
+    assert len(replica.log.after(replica.log.base)) == KEPT_ENTRIES
     group.start(third).go(80)
     state = group.benches[third].saved.agreement
     assert state is not None
@@ -117,6 +121,12 @@ def test_state_is_discarded_if_the_file_has_turned_strict_mode_off() -> None:
     group = Group(strict=False).start(0)
     group.go(60)
     assert group.benches[0].saved.agreement is None
+
+
+def test_sentinel_that_stops_keeps_its_state() -> None:
+    bench = StrictBench(0).start()
+    bench.monitor.stop()
+    assert bench.settings.agreement is not None
 
 
 def test_closed_agreement_calls_nothing() -> None:
@@ -245,6 +255,21 @@ def test_minority_founds_no_group(
         bench.skip(9000)
     (warning,) = caplog.messages
     assert warning.startswith(f"strict master m has no leader and cannot fail over: {problem}")
+
+
+@pytest.mark.parametrize("first", ["down", "default mode"])
+def test_founder_does_not_wait_for_a_sentinel_that_cannot_found(first: str) -> None:
+    group = Group(voters=0, down_after_ms=80)
+    group.benches[0].settings.strict = False
+    group.start(*range(first == "down", 3), **FAST_HELLOS).go(550)
+    assert group.benches[2].agreement.leader == group.ids[1]
+
+
+def test_sentinel_that_is_no_voter_yet_changes_to_the_group_that_has_a_leader() -> None:
+    group = Group(2, 1, quorum=1)
+    group.benches[1].settings.agreement = AgreementState(group.ids[1], GROUP + 1, 2, Snapshot(0, ()))
+    group.start().go(100)
+    assert group.voters(0) == [0, 1]
 
 
 def test_sentinel_without_a_group_founds_none_while_another_one_has_a_group() -> None:
@@ -422,6 +447,19 @@ def test_packets_from_outside_a_session_change_nothing(caplog: pytest.LogCapture
     assert (group.leader(), epochs(group)) == (leader, [2] * 3)
 
 
+def test_packets_share_commands_up_to_a_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport, "COMMAND_BYTES", 10)
+    group = Group(2, 1, quorum=1)
+    port, bench = group.ports[1], group.benches[0]
+    port.change(running=True, replies={"SENTINEL PAXOS": DENIED})
+    group.start(0).go(10)
+    port.log.clear()
+    for packet in (b"first", b"second", b"third"):
+        bench.monitor.agreements.send(bench.agreement, port.runid, packet)
+    group.go(1)
+    assert [text.split()[3:] for text in port.commands("SENTINEL")] == [["m", "first", "m", "second"], ["m", "third"]]
+
+
 def test_invalid_body_ends_the_session() -> None:
     group, leader, second, _ = led()
     channel = group.benches[second].agreement.channels[group.ids[leader]]
@@ -452,3 +490,36 @@ def test_session_ends_while_too_many_commands_wait_for_a_reply() -> None:
     propose(bench, 10)
     group.go(1)
     assert not bench.agreement.channels[group.ids[second]].open
+
+
+def test_leader_whose_commit_does_not_end_steps_down() -> None:
+    group, leader, *others = led(Group(replicas=1, down_after_ms=4000))
+    for number in others:
+        group.benches[number].save_ms = 60_000
+    bench = group.benches[leader]
+    bench.request_failover()
+    assert bench.until(lambda: not bench.agreement.leading, 6100) >= 5000
+
+
+def test_follower_monitors_each_member_of_the_set() -> None:
+    group = Group(replicas=1)
+    for bench in group.benches:
+        bench.settings.replicas.clear()
+    assert len(group.start(0).benches[0].master.replicas) == 1
+    group.start(1, 2)
+    new = Server(group.env, "10.0.0.9", 6379, "9" * 40, master=group.benches[0].server.address)
+    bench = group.benches[group.leader()]
+    bench.monitor.add_replica(bench.master, new.host, new.port, lambda _error: None)
+    group.go(100)
+    assert [len(one.master.replicas) for one in group.benches] == [2] * 3
+
+
+@pytest.mark.parametrize("conflict", ["own", "joining"])
+def test_voter_number_that_two_sentinels_have_drawn_is_never_used_twice(conflict: str) -> None:
+    group = Group(2, 1, quorum=1)
+    state = saved_state(group.ids[0], group.ids[:1], b"")._replace(owner=group.ids[1])
+    if conflict == "joining":
+        state = state._replace(snapshot=Snapshot(0, ()))
+    group.benches[1].settings.agreement = state
+    group.start().go(100)
+    assert group.voters(0) == ([0, 1] if conflict == "own" else [0])

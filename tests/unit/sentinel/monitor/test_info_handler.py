@@ -38,8 +38,9 @@ def test_role_changes_and_reboots_are_reported_once() -> None:
     server = bench.replicas[0]
     assert bench.names == ["+monitor"]
     bench.names.clear()
-    for state in ({"master": None}, {"extra": {"role": "", "run_id": ""}}, {"extra": {}, "master": FOREIGN}):
-        bench.report(server, **state)
+    bench.report(server, master=None)
+    bench.report(server, extra={"role": "", "run_id": ""})
+    bench.report(server, extra={}, master=FOREIGN)
     bench.report(server, runid="new")
     bench.report(server)
     assert bench.names == ["-role-change", "+role-change", "+reboot"]

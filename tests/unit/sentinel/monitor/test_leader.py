@@ -92,6 +92,37 @@ def test_password_is_repeated_for_a_replica_without_a_link(
     assert ("does not connect to the master" in bench.problems) == reported
 
 
+def test_each_order_is_given_once_however_often_the_leader_wakes() -> None:
+    bench = StrictBench(3, down_after_ms=400)
+    dead, slow, slower = bench.replicas
+    slow.latency, slower.latency, bench.server.latency = 2 * MILLISECOND, 4 * MILLISECOND, 3 * MILLISECOND
+    bench.start()
+    for fault in (dead.kill, bench.server.restart, dead.kill):
+        for _ in range(100):
+            bench.mode.wake()
+            bench.go()
+        fault()
+    assert bench.steps(slow) == "claim attach attach detach promote"
+    assert bench.steps(slower) == "claim attach attach detach attach"
+    assert bench.steps(bench.server) == "claim admit cut claim detach attach"
+
+
+def test_leader_polls_quickly_for_a_moment_after_a_server_has_closed_its_session() -> None:
+    bench = StrictBench(1, down_after_ms=4000).start()
+    bench.replicas[0].sockets[-1].abort()
+    bench.server.log.clear()
+    bench.go(300)
+    assert 9 <= len(bench.server.commands("INFO")) <= 13
+
+
+def test_leader_whose_proposal_has_lost_starts_a_new_term_and_drops_its_task() -> None:
+    bench = StrictBench(1).settled()
+    bench.agreement.propose(bench.agreement.version, bench.view._replace(epoch=7).encode(), lambda _committed: None)
+    bench.request_failover()
+    bench.go(20)
+    assert (bench.view.epoch, bench.steps()) == (8, "claim:1 claim:2 admit:1 attach:2")
+
+
 # ---- Joining
 
 
@@ -331,6 +362,48 @@ def test_master_that_restarts_is_replaced_at_once_and_joins_as_a_replica() -> No
     assert (bench.steps(bench.server), bench.server.master) == ("claim detach attach", bench.replicas[0].address)
 
 
+def test_failover_never_lowers_the_current_epoch_and_logs_what_the_old_master_loses(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    bench = StrictBench(1, down_after_ms=100)
+    bench.config.current_epoch = 9
+    bench.settled().server.kill()
+    bench.until("+switch-master")
+    bench.server.change(running=True, offset=130)
+    bench.until("+convert-to-slave")
+    assert (bench.config.current_epoch, bench.master.config_epoch) == (9, 3)
+    assert "its writes from offset 101 to 130 are lost" in caplog.text
+
+
+def test_end_of_the_term_aborts_the_failover() -> None:
+    bench = StrictBench(0).settled()
+    bench.server.restart()
+    bench.until("+try-failover")
+    bench.monitor.set_consistency(bench.master, False)
+    assert (len(bench.events["-failover-abort-not-elected"]), bench.master.failover_state) == (1, "")
+
+
+def test_next_failover_ends_the_reconfiguration_of_the_last_one() -> None:
+    bench = StrictBench(3, down_after_ms=4000).settled()
+    first, second, last = bench.replicas
+    second.syncs = last.syncs = False
+    bench.server.restart()
+    bench.until("+switch-master")
+    assert (bench.announced, bench.flags(first)) == (first.address, {"failover_in_progress"})
+    first.restart()
+    bench.until(lambda: bench.announced != first.address, 100)
+    assert bench.events["+failover-end"]
+
+
+def test_failover_does_not_use_a_server_that_the_leader_has_lost() -> None:
+    bench = StrictBench(1)
+    bench.initial = InSyncSet(1, member(bench.server), (), at(100))
+    bench.replicas[0].replies["SLAVEOF"] = DENIED
+    bench.start().server.restart()
+    bench.go(100)
+    assert "the master is lost, and no replica has all" in bench.obstacle
+
+
 def test_master_in_sdown_is_not_replaced_without_the_quorum() -> None:
     bench = StrictBench(1).settled()
     bench.settings.quorum = 2
@@ -475,6 +548,17 @@ def test_planned_failover_prefers_link_priority_compatibility_and_offset(first: 
     assert (bench.view.master, len(bench.view.replicas)) == (member(bench.replicas[1]), 2)
 
 
+@pytest.mark.parametrize("dead", ["master", "replica"])
+def test_planned_failover_is_aborted_if_one_of_its_servers_dies(dead: str) -> None:
+    bench = StrictBench(1, failover_timeout_ms=40).settled()
+    bench.server.offset = 120
+    bench.request_failover()
+    bench.go(10)
+    (bench.server if dead == "master" else bench.replicas[0]).kill()
+    bench.until(TIMEOUT, 40)
+    assert (bench.view.master, bench.announced) == (member(bench.server), bench.server.address)
+
+
 @pytest.mark.parametrize("fault", ["priority", "silent", "loading", "dead", "no set"])
 def test_planned_failover_needs_a_suitable_replica(fault: str) -> None:
     bench = StrictBench(1)
@@ -598,6 +682,27 @@ def test_recover_without_a_set_stops_only_masters_that_have_replicas(listed: lis
     replies = bench.recover(bench.replicas[0])
     bench.until(lambda: replies)
     assert bench.steps().startswith("refuse:1 refuse:2" if listed else "refuse:2")
+
+
+def test_set_is_not_started_while_another_group_has_a_server() -> None:
+    ours = SETTINGS | {"cluster-announce-hostname": f"quorate-0000000000000abc-1-{'1' * 40}"}
+    bench = unset({"settings": ours}, {"settings": OTHER_GROUP})
+    assert (bench.steps(), bench.view.master) == ("claim:1", None)
+
+
+def test_set_is_not_started_with_a_master_that_loads_or_is_down() -> None:
+    bench = unset({"loading": True, "listed": [Address("10.0.0.2", 6379)]}, {}, down_after_ms=40)
+    assert (bench.steps(bench.server), bench.problems) == ("claim", "")
+    bench.server.kill()
+    bench.go(70)
+    assert bench.problems.startswith("10.0.0.1:6379 is down")
+
+
+def test_recover_does_not_wait_for_a_dead_master() -> None:
+    bench = StrictBench(1).settled()
+    bench.server.kill()
+    replies = bench.recover(bench.replicas[0])
+    bench.until(lambda: replies == [None], 10)
 
 
 def test_recover_that_keeps_the_restarted_master_ends_the_failover() -> None:

@@ -65,7 +65,7 @@ def test_nothing_happens_after_the_end_of_the_monitoring(how: str, phase: str) -
     assert (bench.names, replies) == ([], [None] * (how == "remove"))
     assert ("m" in bench.file.masters, bench.file.current_epoch == 5) == (how == "stop", how == "remove")
     assert not any(peer.sockets for peer in bench.env.peers.values())
-    assert bench.monitor.master_address("m") is bench.monitor.topology.master_at("10.0.0.1", 6379) is None
+    assert (bench.monitor.master_address("m"), bench.monitor.topology.master_at("10.0.0.1", 6379)) == (None, None)
     assert bench.monitor.topology.peer_links() == []
     assert bench.monitor.topology.sentinel_link(bench.voters[0].runid) is None
     assert bench.monitor.topology.sentinel_link("unknown") is None

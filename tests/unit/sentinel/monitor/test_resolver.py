@@ -42,7 +42,8 @@ def test_only_addresses_and_valid_enabled_names_are_found(host: str, enabled: bo
 def test_cached_address_changes_only_when_the_name_no_longer_has_it() -> None:
     dns: dict[str, list[str]] = {}
     names = resolving(dns)
-    for dns["Name"], cached in ((["::1"], "::1"), (["::2", "::1"], "::1"), ([], "::1"), (["::2"], "::2")):
+    for found, cached in (("::1", "::1"), ("::2 ::1", "::1"), ("", "::1"), ("::2", "::2")):
+        dns["Name"] = found.split()
         names.resolve("Name", lambda _found: None)
         assert names.known("NAME", 1).ip == cached
 

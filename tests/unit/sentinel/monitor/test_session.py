@@ -149,3 +149,51 @@ def test_invalid_agreed_value_is_reported() -> None:
     bench = StrictBench(0)
     bench.initial = bench.initial._replace(epoch=-1)
     assert bench.start().problems.startswith("the agreed in-sync set is invalid")
+
+
+def test_session_logs_in_with_auth_pass() -> None:
+    assert set(StrictBench(0).start().server.commands("AUTH")) == {"AUTH quorate-sentinel secret"}
+
+
+def test_session_follows_a_name_to_its_new_address() -> None:
+    bench = StrictBench(0)
+    bench.config.resolve_hostnames, bench.settings.host, bench.dns["first"] = True, "first", ["10.0.0.1"]
+    bench.initial = bench.initial._replace(master=member(bench.server)._replace(host="first"))
+    bench.start().dns["first"] = ["10.0.0.9"]
+    moved = Server(bench.env, "10.0.0.9", 6379, bench.server.runid)
+    bench.server.sockets[0].abort()
+    bench.go(120)
+    assert (bench.server.sockets, bench.steps(moved)) == ([], "claim admit")
+
+
+def test_second_address_of_a_claimed_server_is_refused() -> None:
+    bench = StrictBench(0).settled()
+    twin = Server(bench.env, "10.0.0.9", 6379, bench.server.runid)
+    bench.monitor.add_replica(bench.master, twin.host, twin.port, lambda _error: None)
+    bench.go(60)
+    assert (bench.steps(), "it is the same server" in bench.problems) == ("", True)
+
+
+def test_replaced_leader_closes_its_session() -> None:
+    bench = StrictBench(0)
+    claimed_by(bench.server, OURS, 3)
+    assert len(bench.start().server.sockets) == 3
+
+
+def test_recover_takes_back_a_server_that_another_group_had_taken_from_this_leader() -> None:
+    bench = StrictBench(1).settled()
+    for server in (bench.server, *bench.replicas):
+        claimed_by(server, "def")
+        server.sockets[-1].abort()
+    bench.go(20)
+    replies = bench.recover(bench.server)
+    bench.until(lambda: replies == [None], 20)
+
+
+def test_server_gets_no_second_info_request_before_its_reply() -> None:
+    bench = StrictBench(0).start()
+    bench.server.hang()
+    bench.go(160)
+    bench.server.log.clear()
+    bench.server.resume()
+    assert len(bench.server.commands("INFO")) == 1

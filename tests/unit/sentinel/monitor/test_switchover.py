@@ -59,6 +59,13 @@ def test_replica_is_promoted_only_once_it_has_every_write_of_the_stopped_master(
     assert ("cannot pause its writes" in caplog.text) != pauses
 
 
+def test_old_master_that_is_demoted_is_not_paused_again_while_the_promotion_is_outstanding() -> None:
+    bench = handing_over(True)
+    bench.replicas[0].change(offset=100, obeys=False)
+    bench.go(50)
+    assert (len(bench.server.commands("CLIENT PAUSE")), bench.replicas[0].orders) == (1, [RESTORE])
+
+
 def test_write_during_the_pause_restarts_the_handover() -> None:
     """Any client can end a pause."""
     bench = handing_over(False)
