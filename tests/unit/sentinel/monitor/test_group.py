@@ -161,6 +161,7 @@ def test_leadership_is_handed_only_to_a_connected_voter() -> None:
 
 
 @pytest.mark.parametrize("has_set", [True, False])
+@pytest.mark.slow
 def test_leader_that_cannot_reach_the_master_lets_the_next_sentinel_try(has_set: bool) -> None:
     group = Group(down_after_ms=2000)
     for port in group.ports:
@@ -177,6 +178,7 @@ def test_leader_that_cannot_reach_the_master_lets_the_next_sentinel_try(has_set:
     assert group.leader() == second
 
 
+@pytest.mark.slow
 def test_followers_repeat_the_finding_of_the_leader() -> None:
     group, leader, second, _ = led(Group(replicas=1))
     follower = group.benches[second]
@@ -189,6 +191,7 @@ def test_followers_repeat_the_finding_of_the_leader() -> None:
 
 
 @pytest.mark.parametrize(("quorum", "unable", "blocked"), [(2, 1, False), (3, 1, True), (1, 2, True)])
+@pytest.mark.slow
 def test_leader_reports_when_too_few_voters_can_take_part(quorum: int, unable: int, blocked: bool) -> None:
     group, leader, *others = led(Group(replicas=1, quorum=quorum))
     for number in others[:unable]:

@@ -78,6 +78,7 @@ def test_leader_polls_four_times_per_down_after(period_ms: int, down_after_ms: i
         ({"link_up": False, "extra": {"master_sync_in_progress": 1}}, False, True, False),
     ],
 )
+@pytest.mark.slow
 def test_password_is_repeated_for_a_replica_without_a_link(
     state: State, listed: bool, repeated: bool, reported: bool
 ) -> None:
@@ -458,6 +459,7 @@ def test_failover_that_cannot_succeed_fences_nothing_and_is_not_repeated_at_once
     )
 
 
+@pytest.mark.slow
 def test_fence_is_removed_while_an_unreachable_master_may_still_work() -> None:
     bench = StrictBench(down_after_ms=1000).settled()
     fenced, silent = bench.replicas
