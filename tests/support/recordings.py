@@ -58,6 +58,7 @@ def _literal(value: Any) -> Any:
         return tuple(map(_literal, value))
     if value is None or isinstance(value, bool):
         return value
+    kind: type
     for kind in (int, float, str, bytes):
         if isinstance(value, kind):
             return kind(value)

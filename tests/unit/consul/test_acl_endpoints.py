@@ -111,6 +111,13 @@ class Servers(Api):
         return list(self.servers.registries[self.sid].catalog.documents(TOKENS))
 
 
+def start_token_store(api: Servers, access: AclResolver) -> None:
+    def start() -> None:
+        TokenStore(api.servers.catalogs[api.sid], access)
+
+    api.cluster.world.enter(api.sid, start)
+
+
 @pytest.fixture(scope="module")
 def shared() -> Servers:
     """Populated servers for the tests that change nothing."""
@@ -383,7 +390,7 @@ def test_clients_without_a_token_have_the_anonymous_tokens_permissions_also_afte
     assert api.writable("") == "ab"
     assert api.text("GET token/self", None, "") == "403 ACL not found"
     access = no_tokens()
-    api.cluster.world.enter(api.sid, TokenStore, api.servers.catalogs[api.sid], access)
+    start_token_store(api, access)
     assert access.anonymous.allows("key", "b", write=True)
 
 
@@ -415,7 +422,7 @@ def test_a_policy_that_cannot_be_parsed_takes_all_permissions_from_its_tokens(ap
 def test_a_held_authorizer_loses_its_rules_with_its_token(api: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(token_store, "_RECENT_MAX", 1)
     access = no_tokens()
-    api.cluster.world.enter(api.sid, TokenStore, api.servers.catalogs[api.sid], access)
+    start_token_store(api, access)
     first, admin = access.resolve(SECRET), access.resolve(ADMIN_SECRET)
     assert (access.resolve(SECRET), admin.restricted) == (first, False)
     api(f"PUT token/{TOKEN}", {"Policies": [{"Name": "b"}]})
@@ -481,7 +488,7 @@ def test_a_token_expires_by_the_wall_clock_and_is_then_deleted() -> None:
 
 def test_a_server_that_starts_with_an_expired_token_deletes_it(api: Servers) -> None:
     api.move_clocks(3600)
-    api.cluster.world.enter(api.sid, TokenStore, api.servers.catalogs[api.sid], no_tokens())
+    start_token_store(api, no_tokens())
     api.cluster.until(lambda: EXPIRING not in api.stored_tokens(), "the token is deleted", 1)
 
 

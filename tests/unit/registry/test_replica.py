@@ -90,7 +90,12 @@ def test_a_rejection_or_an_empty_plan_counts_only_on_a_current_copy() -> None:
 
 def test_a_committed_transaction_has_the_stores_result() -> None:
     bench, attempts = Bench(), list[Transaction]()
-    bench.commit(lambda transaction: (attempts.append(transaction), setting(WEB)(transaction)))
+
+    def plan(transaction: Transaction) -> None:
+        attempts.append(transaction)
+        setting(WEB)(transaction)
+
+    bench.commit(plan)
     assert [one.result and one.result.revision for one in attempts] == [bench.revision]
 
 

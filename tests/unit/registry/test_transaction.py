@@ -1,5 +1,6 @@
 """What a transaction reads, what it writes, and which sessions it ends."""
 
+from collections.abc import Callable
 from functools import partial
 
 import pytest
@@ -28,6 +29,16 @@ def bench() -> Bench:
 
 def begin(bench: Bench) -> Transaction:
     return Transaction(bench.machine.tables.rows, bench.catalog)
+
+
+def remove_node(transaction: Transaction) -> None:
+    transaction.set(NODE.key, None)
+
+
+def both(
+    first: Callable[[Transaction], object], second: Callable[[Transaction], object]
+) -> Callable[[Transaction], object]:
+    return lambda transaction: (first(transaction), second(transaction))
 
 
 def remove_web(transaction: Transaction) -> None:
@@ -87,7 +98,7 @@ def test_a_record_that_is_too_large_is_rejected(bench: Bench) -> None:
     [
         (setting(WEB.with_check(CHECK._replace(status=WARNING))), True),
         (lambda one: one.rename(WEB.key, "renamed"), True),
-        (lambda one: (setting(NODE.with_check(CHECK))(one), remove_web(one)), True),
+        (both(setting(NODE.with_check(CHECK)), remove_web), True),
         (setting(WEB.with_check(CHECK._replace(status=CRITICAL))), False),
         (setting(WEB._replace(checks=())), False),
         (remove_web, False),
@@ -118,16 +129,16 @@ def test_a_node_that_loses_its_record_keeps_its_instances_and_they_count_as_chan
     bench.store(removed, kept)
     bench.commit(lambda transaction: transaction.set(removed.key, None))
     assert [one.modified < bench.revision for one in bench.catalog.on_node("n")] == [True, True]
-    bench.commit(lambda transaction: (transaction.set(NODE.key, None), remove_web(transaction)))
+    bench.commit(both(remove_node, remove_web))
     assert [(one.id, one.modified) for one in bench.catalog.on_node("n")] == [("kept", bench.revision)]
 
 
 def test_removing_a_nodes_record_does_not_revive_an_instance(bench: Bench) -> None:
     bench.elsewhere(remove_web)
-    assert bench.commit(lambda transaction: transaction.set(NODE.key, None)) == ""
+    assert bench.commit(remove_node) == ""
     assert bench.catalog.on_node("n") == ()
     bench.store(NODE, WEB)
-    assert bench.commit(lambda transaction: (remove_web(transaction), transaction.set(NODE.key, None))) == ""
+    assert bench.commit(both(remove_web, remove_node)) == ""
     assert bench.catalog.on_node("n") == ()
 
 

@@ -1,5 +1,7 @@
 """The rules of fast leader election."""
 
+from collections.abc import Callable
+
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
@@ -532,7 +534,8 @@ def test_only_the_first_election_waits_for_links_that_may_still_open(late: bool)
 def test_resend_interval_starts_again_with_each_vote_and_each_round() -> None:
     solo = Solo(1, FIVE)
     assert sorted(solo.sent) == [2, 3, 4, 5]
-    for start in (lambda: solo.look(5, OF_FIVE), lambda: solo.peer.start(solo.now)):
+    starts: list[Callable[[], object]] = [lambda: solo.look(5, OF_FIVE), lambda: solo.peer.start(solo.now)]
+    for start in starts:
         for _ in range(3):
             solo.tick(solo.peer.deadline() - solo.now)
         start()

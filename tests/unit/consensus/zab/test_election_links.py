@@ -1,6 +1,6 @@
 """The election port: which link to a member stays, its limits, and its login."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 
 import pytest
 from tests.support.clock import Clock, ManualTimer
@@ -92,7 +92,7 @@ class Member(Ports):
     def __init__(self, *listed: int, sasl: QuorumSasl | None = None, reconfigurable: bool = False) -> None:
         super().__init__()
         self.senders: list[int] = []
-        self.reports: list[frozenset[int]] = []
+        self.reports: list[Set[int]] = []
         self.links = ElectionLinks(
             self, OWN, lambda sid, vote: self.senders.append(sid), self.reports.append, sasl, reconfigurable
         )

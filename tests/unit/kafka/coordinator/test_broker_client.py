@@ -34,8 +34,8 @@ class Bench:
         def on_response(response: Message | None) -> None:
             self.answered.append(response is not None)
 
-        call = (broker, Api.WRITE_TXN_MARKERS, 2, {"markers": []}, on_response)
-        self.env.machine.enter(self.env, self.client.send, *call)
+        request: Message = {"markers": []}
+        self.env.machine.enter(self.env, self.client.send, broker, Api.WRITE_TXN_MARKERS, 2, request, on_response)
         self.nodes.advance(0.01)
 
 

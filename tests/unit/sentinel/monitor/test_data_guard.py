@@ -70,7 +70,7 @@ def test_keys_of_a_joining_replica_are_not_the_data_until_it_was_seen_attached()
 
 
 def test_joining_replica_has_the_data_if_its_link_was_up() -> None:
-    bench, server = joining(**WAS_UP)
+    bench, server = joining(link_up=False, link_down_s=1)
     assert has_synced(bench.replica(server))
 
 

@@ -188,7 +188,7 @@ def test_dead_replica_loses_the_password_and_leaves_once_another_one_has_its_wri
     bench.go(10)
     assert bench.steps() == "attach:3 cut:1"
     assert (can_log_in(dead, bench.server), can_log_in(other, bench.server)) == (False, True)
-    assert bench.view.replicas == (member(dead, ceiling=at(150)), member(other))
+    assert [*bench.view.replicas] == [member(dead, ceiling=at(150)), member(other)]
     assert "10.0.0.2:6379 has no link, and has acknowledged nothing beyond offset 150" in caplog.messages
     other.offset = 150
     bench.go(60)
