@@ -4,11 +4,23 @@ import struct
 import tracemalloc
 
 import pytest
+from crc32c import crc32c
 from tests.support.kafka_logs import LogBench
+from tests.unit.kafka.log.log_bench import error_of, marker
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.log.producer_state import EXPIRATION_MS, PRODUCERS_RETAINED, ProducerStateManager, unpack_producers
+from quorate.kafka.log.producer_state import (
+    EXPIRATION_MS,
+    PRODUCERS_RETAINED,
+    AbortedTxn,
+    EndTxnMarker,
+    ProducerStateEntry,
+    ProducerStateManager,
+    read_marker,
+    unpack_producers,
+)
 from quorate.kafka.log.schedule import Schedule
+from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build, read_batch
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
 
@@ -158,3 +170,194 @@ def test_expiration_yields_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) ->
         assert bench.scheduler.now < 5000 * MILLISECOND
         before, left = left, sum([len(log.producers.states) for log in logs])
         assert before - left < 20
+
+
+COMMIT, ABORT = EndTxnMarker(False, 3, 2000), EndTxnMarker(True, 3, 2000)
+
+
+@pytest.mark.parametrize(
+    ("records", "expected"),
+    [
+        ([Record(bytes(4), b"\0\0\0\0\0\3more", 2000)], ABORT),
+        ([Record(b"\0\0\0\1more", b"\0\0\0\0\0\3", 2000)], COMMIT),
+        ([], None),
+        ([Record(None, bytes(6), 0)], None),
+        ([Record(bytes(3), bytes(6), 0)], None),
+        ([Record(b"\0\0\0\2", bytes(6), 0)], None),
+        ([Record(bytes(4), None, 0)], None),
+        ([Record(bytes(4), bytes(5), 0)], None),
+    ],
+)
+def test_only_a_complete_marker_ends_a_transaction(records: list[Record], expected: EndTxnMarker | None) -> None:
+    data = build(records, base_offset=1, attributes=TRANSACTIONAL | CONTROL, producer_id=7, producer_epoch=0)
+    assert read_marker(data, 0, read_batch(data)) == expected
+    states = ProducerStateManager()
+    states.add(7, 0, 0, 0, 0, 1000, True)
+    assert states.add_batch(data, 0, read_batch(data)) == (AbortedTxn(7, 0, 1, 2) if expected == ABORT else None)
+    assert states.first_open(9) == (9 if expected else 0)
+
+
+def test_batches_without_a_producer_leave_no_state() -> None:
+    states = ProducerStateManager()
+    for data in (build([Record(None, b"v", 0)]), marker(-1)):
+        assert states.add_batch(data, 0, read_batch(data)) is None
+    assert not states.states
+
+
+@pytest.mark.parametrize(
+    ("gaps_end", "expired_ms", "transactional", "outdated"),
+    [(5, 1000, False, True), (4, 1000, False, False), (5, 999, False, False), (5, 1000, True, False)],
+)
+def test_state_is_outdated_only_if_expired_before_a_gap_and_outside_a_transaction(
+    gaps_end: int, expired_ms: int, transactional: bool, outdated: bool
+) -> None:
+    states = ProducerStateManager()
+    states.add(7, 0, 0, 4, 4, 1000, transactional)
+    assert states.states[7].may_be_outdated(gaps_end, expired_ms) == outdated
+
+
+@pytest.mark.parametrize(
+    ("epoch", "first", "last", "outdated", "expected"),
+    [
+        (1, 12, 13, False, None),
+        (1, 10, 11, False, (10, 11, 4, 5, 1000)),
+        (1, 10, 12, False, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (1, 11, 11, False, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (1, 13, 13, False, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (1, 13, 13, True, None),
+        (1, 3, 3, True, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (0, 10, 11, True, ErrorCode.INVALID_PRODUCER_EPOCH),
+        (2, 0, 0, False, None),
+        (2, 10, 11, False, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (2, 10, 11, True, None),
+    ],
+)
+def test_batch_of_a_known_producer_is_new_a_duplicate_or_an_error(
+    epoch: int, first: int, last: int, outdated: bool, expected: object
+) -> None:
+    states = ProducerStateManager()
+    states.add(7, 1, 10, 4, 5, 1000, False)
+    try:
+        found: object = states.check(7, epoch, first, last, 0, outdated=outdated)
+    except KafkaError as error:
+        found = error.code
+    assert found == expected
+
+
+def test_new_epoch_forgets_the_batches_of_the_old_one() -> None:
+    states = ProducerStateManager()
+    states.add(7, 0, 0, 0, 0, 1000, False)
+    states.add(7, 1, 0, 1, 2, 1000, True)
+    assert states.states[7].batches == [(0, 1, 1, 2, 1000)]
+    states.add_marker(7, 1, 3, COMMIT)
+    assert states.expects(7, 1, 2, False)
+    states.add_marker(7, 2, 4, ABORT)
+    assert (states.states[7].batches, states.states[7].next_sequence) == ([], 0)
+    assert error_of(lambda: states.check(7, 1, 2, 2, 0)) == ErrorCode.INVALID_PRODUCER_EPOCH
+
+
+def test_rejections_are_recorded_only_for_the_newest_epoch_of_a_producer_without_batches() -> None:
+    states = ProducerStateManager()
+    states.add(1, 0, 0, 0, 0, 1000, False)
+    states.add_marker(2, 0, 1, COMMIT)
+    for producer, epoch, first in ((-1, 0, 5), (1, 0, 5), (2, 0, 5), (2, 0, 6), (3, 0, 5), (3, 1, 8), (3, 0, 2)):
+        states.reject(producer, epoch, first)
+    assert states.rejected == {2: (0, 5, 6), 3: (1, 8, 8)}
+    states.add(2, 0, 5, 2, 2, 1000, False)
+    assert states.rejected.keys() == {3}
+
+
+def test_transaction_is_unstable_until_its_marker_is_below_the_high_watermark() -> None:
+    states = ProducerStateManager()
+    for offset, producer in enumerate((1, 2, 1), 2):
+        states.add(producer, 0, offset, offset, offset, 1000, True)
+    assert [states.last_stable_offset(each) for each in (1, 5)] == [1, 2]
+    assert states.add_marker(1, 0, 5, ABORT) == AbortedTxn(1, 2, 5, 3)
+    assert [states.last_stable_offset(each) for each in (5, 6)] == [2, 3]
+    assert states.add_marker(2, 0, 6, COMMIT) is None
+    assert states.add_marker(2, 0, 7, ABORT) is None, "no transaction is open"
+    assert [states.last_stable_offset(each) for each in (6, 7)] == [3, 7]
+
+
+def test_only_transactions_that_lie_wholly_before_an_offset_are_closed() -> None:
+    states = ProducerStateManager()
+    for offset, producer in enumerate((1, 2, 2, 3)):
+        states.add(producer, 0, offset, offset, offset, 1000, True)
+    states.close_before(2)
+    assert [state.txn_first_offset for state in states.states.values()] == [-1, 1, 3]
+    assert states.first_open(9) == 1
+
+
+@pytest.mark.parametrize(("batches", "coordinator_epoch", "possible"), [(1, None, True), (1, 3, False), (0, -1, False)])
+def test_restored_state_is_not_truncated_in_memory_across_a_possible_marker(
+    batches: int, coordinator_epoch: int | None, possible: bool
+) -> None:
+    states = ProducerStateManager()
+    for _ in range(batches):
+        states.add(7, 0, 0, 0, 0, 1000, False)
+    if coordinator_epoch is not None:
+        states.add_marker(7, 0, 4, EndTxnMarker(False, coordinator_epoch, 1000))
+    restored = unpack_producers(states.pack(), 1000)
+    assert restored is not None
+    restored.restored(5)
+    assert (restored.can_truncate(4), restored.can_truncate(5)) == (possible, True)
+
+
+def test_truncation_in_memory_gives_the_state_of_the_shorter_log() -> None:
+    written = [(1, False), (2, True), (3, False), (2, True), (3, True), (2, True)]
+
+    def replayed(end: int) -> ProducerStateManager:
+        states = ProducerStateManager()
+        for offset, (producer, transactional) in enumerate(written[:end]):
+            states.add(producer, 0, offset, offset, offset, 1000 + offset, transactional)
+        return states
+
+    assert [replayed(6).can_truncate(end) for end in range(7)] == [False] * 3 + [True] * 4
+    for end in range(3, 7):
+        states, expected = replayed(6), replayed(end)
+        states.truncate_from_end(end)
+        assert states.states == expected.states
+        assert states.add_marker(2, 0, 8, ABORT) == expected.add_marker(2, 0, 8, ABORT)
+
+
+def test_producer_expires_only_when_idle_and_outside_a_transaction() -> None:
+    states = ProducerStateManager()
+    for producer in (1, 2, 3):
+        states.add(producer, 0, 0, producer, producer, 1000, producer == 2)
+    for now in (0, 99):
+        states.expire([1, 2, 3], now, 100)
+    assert (len(states.states), states.forgotten) == (3, False)
+    states.add(3, 0, 1, 4, 4, 1000, False)
+    states.expire([1, 2, 3], 100, 100)
+    assert (states.states.keys(), states.forgotten) == ({2, 3}, True)
+
+
+def test_open_transaction_survives_a_restart_however_old_it_is() -> None:
+    states = ProducerStateManager()
+    for producer in range(PRODUCERS_RETAINED + 2):
+        states.add(producer, 0, 0, producer, producer, 1000, producer == 1)
+    states.expire_restored(2000, 100)
+    assert (0 in states.states, 1 in states.states) == (False, True)
+
+
+@pytest.mark.parametrize("forgotten", [False, True])
+def test_snapshot_keeps_markers_the_order_of_transactions_and_whether_producers_are_missing(forgotten: bool) -> None:
+    states = ProducerStateManager()
+    states.forgotten = forgotten
+    states.add_marker(3, 2, 0, COMMIT)
+    for offset, producer in enumerate((1, 2, 1), 1):
+        states.add(producer, 0, offset, offset, offset, 1000, offset > 1)
+    restored = unpack_producers(states.pack(), 1000)
+    assert restored is not None
+    assert (restored.forgotten, restored.first_open(9), restored.states.keys()) == (forgotten, 2, {1, 2, 3})
+    assert restored.states[3]._replace(packed_batches=b"") == ProducerStateEntry(b"", 2, 0, -1, 2000, 3)
+    assert struct.unpack_from(">10xi", states.pack(), 10 + 46 * forgotten) == (-1,), "Kafka's NO_SEQUENCE"
+
+
+def test_damaged_snapshot_is_rejected() -> None:
+    states = ProducerStateManager()
+    states.add(7, 0, 0, 0, 0, 1000, False)
+    good = states.pack()
+    miscounted = (2).to_bytes(4) + good[10:]
+    for bad in (b"", b"\0\2" + good[2:], good[:-1] + b"x", good[:2] + crc32c(miscounted).to_bytes(4) + miscounted):
+        assert unpack_producers(bad, 1000) is None

@@ -13,9 +13,17 @@ from tests.unit.kafka.client_requests import begin_produce, one_node, produce, p
 
 from quorate.kafka.log import validation
 from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.validation import ClientBatch
+from quorate.kafka.log.validation import DECOMPRESSED_MAX, ClientBatch, RecordValidationError
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build, check_crc, read_batch
+from quorate.kafka.protocol.batches import (
+    HEADER_SIZE,
+    LOG_APPEND_TIME,
+    TRANSACTIONAL,
+    Record,
+    build,
+    check_crc,
+    read_batch,
+)
 from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
 from quorate.kafka.protocol.record_loops import STEP
 
@@ -188,3 +196,76 @@ def test_batch_that_could_not_be_read_again_is_not_compressed(limit: str, monkey
 def test_recompressed_records_get_consecutive_offsets(source: int) -> None:
     data = stored(framed(record(0) * 100, 100, START_MS, source), compression_type="zstd")
     assert [found.offset for found in all_records(data)] == list(range(100))
+
+
+@pytest.mark.parametrize("trust_header", [False, True])
+def test_log_append_time_flag_of_a_producer_is_never_trusted(trust_header: bool) -> None:
+    records = [Record(b"k", b"v", START_MS)]
+    flagged = build(records, attributes=LOG_APPEND_TIME)
+    assert stored(flagged, trust_header) == build(records)
+    assert code(flagged, trust_header, message_timestamp_type="LogAppendTime") == ErrorCode.INVALID_TIMESTAMP
+
+
+def test_timestamps_of_the_producer_do_not_matter_with_log_append_time() -> None:
+    future = 2 * START_MS
+    for data, trust_header in (
+        (framed(record(0), 1, future), False),
+        (framed(record(5), 1, future), False),
+        (framed(b"not read", 1, future), True),
+    ):
+        assert read_batch(stored(data, trust_header, message_timestamp_type="LogAppendTime")).max_timestamp == START_MS
+    assert code(framed(record(0), 1, future), trust_header=True) == ErrorCode.INVALID_TIMESTAMP
+
+
+def test_header_is_trusted_if_the_batch_has_the_codec_of_the_topic() -> None:
+    data = framed(b"not read", 1, START_MS, GZIP)
+    assert stored(data, trust_header=True, compression_type="gzip") == data
+
+
+@pytest.mark.patches
+def test_headers_count_towards_the_item_limit_only_in_compressed_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(validation, "ITEMS_MAX", 10)
+    records = [Record(None, None, START_MS, [("", None)] * 5)] * 2
+    assert code(build(records, attributes=GZIP)) == ErrorCode.MESSAGE_TOO_LARGE
+    assert stored(build(records)) == build(records)
+    assert code(framed(record(0)[:-2], 1000, START_MS, GZIP)) == ErrorCode.INVALID_RECORD, "the count is wrong"
+
+
+def test_record_size_limit_applies_only_to_batches_that_arrive_compressed() -> None:
+    assert stored(framed(record(0), 1, START_MS), max_decompressed_message_bytes=1, compression_type="gzip")
+
+
+def test_size_limit_applies_after_recompression() -> None:
+    data = build([Record(None, bytes(2000), START_MS)], attributes=GZIP)
+    assert code(data, compression_type="uncompressed", max_message_bytes=1000) == ErrorCode.MESSAGE_TOO_LARGE
+
+
+@pytest.mark.parametrize(("level", "large"), [(1, False), (5, True)])
+def test_unfinished_validation_reports_the_memory_that_it_holds(level: int, large: bool) -> None:
+    data = build([Record(None, bytes(2 * COMPRESSION_STEP), START_MS)])
+    settings = LogConfig({"compression.type": "zstd", "compression.zstd.level": level})
+    batch = ClientBatch(data, settings, "t-0", START_MS)
+    assert batch.step()
+    assert batch.decompressed == (DECOMPRESSED_MAX if large else len(data) - HEADER_SIZE)
+    batch.cancel()
+    assert not batch.step()
+    with pytest.raises(KafkaError) as raised:
+        batch.result(START_MS)
+    assert raised.value.code == ErrorCode.REQUEST_TIMED_OUT
+
+
+def test_large_uncompressed_records_get_the_same_checks() -> None:
+    def data(key: bytes | None, time: int, claimed: int | None = None) -> bytes:
+        return build([Record(key, bytes(40_000), time, [("h", b"v")])], max_timestamp=claimed)
+
+    assert stored(data(None, START_MS, 5)) == data(None, START_MS)
+    assert stored(data(None, -1), message_timestamp_before_max_ms=5) == data(None, -1)
+    assert stored(data(b"k", START_MS), cleanup_policy="compact") == data(b"k", START_MS)
+    assert code(data(None, START_MS), cleanup_policy="compact") == ErrorCode.INVALID_RECORD
+    assert code(data(None, 2 * START_MS)) == ErrorCode.INVALID_TIMESTAMP
+
+
+def test_response_names_a_bounded_number_of_invalid_records() -> None:
+    with pytest.raises(RecordValidationError, match="1000 record errors in total") as raised:
+        stored(build([Record(None, None, START_MS)] * 1001), cleanup_policy="compact")
+    assert [index for index, _ in raised.value.record_errors] == [*range(1000)]
