@@ -64,8 +64,8 @@ def _begin(log: LogFiles, offset: int, *, repair: bool) -> None:
 
 
 def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
+    damage = log.health.damage  # the offset of a repair holds only for this damage
     yield log.volume.pause
-    damage = log.health.damage
     try:
         plan = yield from retry_until_stable(log, partial(_plan, log, offset))
     except KafkaError:
