@@ -24,6 +24,7 @@ Responses = TypeVar("Responses")
 
 HEADER = "The responses of the pinned original, as Python literals. Do not edit: `make record` writes this file.\n"
 WIDTH = 120
+_SCALARS: tuple[type[Any], ...] = (int, float, str, bytes)
 _RUNNING = pytest.StashKey[pytest.Item]()
 _CALLS = pytest.StashKey[int]()
 
@@ -58,8 +59,7 @@ def _literal(value: Any) -> Any:
         return tuple(map(_literal, value))
     if value is None or isinstance(value, bool):
         return value
-    kind: type
-    for kind in (int, float, str, bytes):
+    for kind in _SCALARS:
         if isinstance(value, kind):
             return kind(value)
     # Sets are among the refused types, because their order would change with each recording.
