@@ -78,7 +78,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield ensemble
 
 
-ON_APACHE = pytest.param("theirs", marks=pytest.mark.compat)
+ON_APACHE = pytest.param("theirs", marks=[pytest.mark.compat, pytest.mark.soak])
 
 
 @pytest.fixture(params=["local", "store", "ours", ON_APACHE, "orders", "stock"])
