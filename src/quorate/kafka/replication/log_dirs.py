@@ -125,6 +125,8 @@ class LogDirManager:
             KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
         """
         key = (topic, partition)
+        if (move := self.moves.get(key)) is not None:
+            move.end()  # Its source is no longer served, and its unfinished copy must not be taken for the log.
         self.discard(key, keep=topic_id)
         found = [each for each in self.online() if key in each.logs]
         failed = next((each for each in self.all if each.offline and key in each.logs), None)

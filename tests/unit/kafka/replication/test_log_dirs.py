@@ -442,3 +442,20 @@ def test_copy_drops_what_its_source_has_truncated(diverging: tuple[int, int], re
     broker.disks[1].restore_speed()
     finish(broker)
     assert (place(broker), broker.stored(1)) == (1, kept + records)
+
+
+@pytest.mark.parametrize("failed", [False, True])
+def test_unfinished_copy_is_not_served_when_the_replica_is_opened_again(failed: bool) -> None:
+    """The move would end afterwards, and delete the log that is being served."""
+    broker = unopened()
+    broker.publish()
+    if not failed:
+        broker.log.health.rejoined = True
+        broker.replica.set_aside()
+    begin(broker)
+    if failed:
+        broker.fail(0)
+        broker.replicas.drop_offline()
+        broker.assign(leader=2, epoch=9)
+    broker.advance(100)
+    assert [each.log.deleted for each in broker.replicas.all.values()] == ([] if failed else [False])
