@@ -7,7 +7,7 @@ import pytest
 from tests.unit.kafka.replication.broker_bench import Broker, row, stored_batch
 
 from quorate.kafka.log.damage import Damage
-from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.replica_fetch import SentRow
 from quorate.kafka.replication import replica_fetcher
 from quorate.simulation.engine.scheduler import MILLISECOND
@@ -371,3 +371,54 @@ def test_files_that_were_set_aside_stay_until_the_log_is_intact_and_in_sync(
         broker.damage(broker.log)
     broker.assign(leader=2, isr=isr)
     assert bool(broker.log.health.set_aside) == kept
+
+
+def test_partition_without_a_leader_does_not_connect_and_can_get_one_later() -> None:
+    broker = following(partitions=2)
+    for epoch, leader in enumerate((-1, -1, 2), 1):
+        broker.assign(leader, epoch)
+        broker.advance()
+    broker.respond()
+    assert (len(broker.env.links), broker.positions()) == (1, {0: 0})
+
+
+def test_fetcher_that_stops_before_its_first_request_does_not_connect() -> None:
+    broker = Broker()
+    broker.assign(leader=2)
+    broker.fetchers.stop()
+    broker.advance()
+    assert broker.env.links == []
+
+
+def test_damaged_follower_fetches_as_soon_as_the_controller_has_released_it() -> None:
+    broker = following("a")
+    broker.damage(broker.log)
+    broker.assign(leader=2, epoch=1, isr=(2,))
+    broker.advance()
+    broker.respond()
+    assert broker.positions() == {}
+    state = {"leader_id": 2, "leader_epoch": 1, "partition_epoch": 1, "isr": [2], "leader_recovery_state": 0}
+    topics = [{"topic_id": broker.log.topic_id, "partitions": [{"partition_index": 0, "error_code": 0, **state}]}]
+    broker.requests[Api.ALTER_PARTITION][0].respond({"error_code": 0, "topics": topics})
+    broker.advance(110)
+    assert broker.positions() == {0: 0}
+
+
+def test_records_for_an_unchanged_position_count_although_it_was_sent_again() -> None:
+    broker = following()
+    broker.replica.stored()
+    broker.advance()
+    broker.respond(row(stored_batch(0, "a")))
+    assert broker.log.end_offset == 1
+
+
+def test_follower_without_its_oldest_segment_reports_where_its_records_begin() -> None:
+    broker = following("a", "b", "c", partitions=1, segment_bytes=100)
+    path = broker.log.segments.all[0].path
+    broker.stop()
+    broker.files[0].remove(path)
+    broker.assign(leader=2, isr=(2,), publish=False)
+    broker.start()
+    broker.advance()
+    ((_, (position,)),) = broker.link.fetches[-1].topics
+    assert (position[2], position[4]) == (0, 1)

@@ -1,5 +1,6 @@
 """When a follower's session responds, and with which rows. The test plays the requests of broker 2."""
 
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -28,7 +29,7 @@ class Fetch:
         self.allowed = True
         self.parts: list[bytes | FileSlice] = []
         self.error = ErrorCode.NONE
-        self.force_complete = lambda: None
+        self.force_complete: Callable[[], None] = lambda: None
 
     def authorize(self, *resource: object) -> bool:
         return self.allowed

@@ -8,7 +8,7 @@ from tests.unit.kafka.replication.broker_bench import DIRECTORY_IDS, Broker, row
 from tests.unit.kafka.replication.partition_bench import error_code
 
 from quorate.common.disk import Write
-from quorate.kafka.log.file_names import METADATA
+from quorate.kafka.log.file_names import METADATA, TOPIC_IDS
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.partition_state import LOST, UNASSIGNED
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -66,13 +66,16 @@ def place(broker: Broker) -> int:
     [(([0, 0], 0), ([0], 1)), (([0, 1], 0), ([0, 0, 0], 1)), (([0], 1), ([0], 0))],
     ids=["longer", "later epoch", "more committed"],
 )
-def test_more_recent_of_two_logs_is_used(kept: tuple[list[int], int], other: tuple[list[int], int], newer: int) -> None:
+def test_more_recent_of_two_logs_is_used(
+    kept: tuple[list[int], int], other: tuple[list[int], int], newer: int, caplog: pytest.LogCaptureFixture
+) -> None:
     broker = unopened()
     plant(broker, newer, *kept)
     plant(broker, 1 - newer, *other)
     broker.publish()
     broker.advance(50)
     assert (place(broker), broker.log.incomplete, broker.folders(1 - newer)) == (newer, False, ["t-0-stray"])
+    assert "lost" not in caplog.text
 
 
 def test_log_that_retention_has_emptied_wins_by_its_offset() -> None:
@@ -303,7 +306,8 @@ def test_moved_log_keeps_its_offsets_and_its_old_place_is_remembered_until_the_m
     assert (reports(broker), KEY in source.logs) == ([{0: TWO}], False)
     assert error_code(begin, broker, 0) == ErrorCode.REPLICA_NOT_AVAILABLE
     broker.assign(directory=TWO)
-    assert source.missing == {}
+    broker.advance(50)
+    assert (source.missing, broker.folders(0)) == ({}, ["t-0-delete"])
 
 
 @pytest.mark.parametrize("steps", range(0, 40, 8))
@@ -350,6 +354,7 @@ def test_repeated_request_continues_the_move_and_one_for_the_current_directory_c
     move = begin(broker)
     assert (begin(broker), broker.log.moving) == (move, True)
     broker.replicas.log_dirs.move(broker.replica, broker.directories[0])
+    assert broker.replicas.log_dirs.moves == {}
     broker.advance(100)
     assert (place(broker), broker.log.moving, broker.directories[1].logs) == (0, False, {})
 
@@ -459,3 +464,69 @@ def test_unfinished_copy_is_not_served_when_the_replica_is_opened_again(failed: 
         broker.assign(leader=2, epoch=9)
     broker.advance(100)
     assert [each.log.deleted for each in broker.replicas.all.values()] == ([] if failed else [False])
+
+
+def test_opened_log_gets_its_topic_id_into_the_checkpoint() -> None:
+    """Without the id, the loss of this log would count for a later topic of the same name."""
+    broker = leading("a")
+    broker.stop()
+    broker.files[0].remove(TOPIC_IDS)
+    broker.start()
+    broker.stop()
+    broker.files[0].discard("t-0")
+    broker.delete_topic(publish=False)
+    broker.assign(publish=False)
+    broker.start()
+    assert not broker.log.incomplete
+
+
+@pytest.mark.parametrize("fault", ["deleted", "flipped", "unreadable"])
+@pytest.mark.parametrize("restarted", [False, True])
+def test_move_of_records_that_cannot_be_read_does_not_replace_the_source(fault: str, restarted: bool) -> None:
+    broker = leading("a")
+    if restarted:
+        broker.stop()
+        broker.start()
+    (segment,) = broker.log.segments.all
+    if fault == "deleted":
+        broker.files[0].remove(segment.path)
+    elif fault == "flipped":
+        broker.files[0].execute(Write(segment.path, segment.size - 2, [b"!"]))
+    else:
+        broker.files[0].reads_to_fail = 100
+    move = begin(broker)
+    finish(broker)
+    assert (move.copy.deleted, move.source.deleted) == (True, False)
+
+
+def test_move_ends_when_its_replica_is_no_longer_served() -> None:
+    broker = leading("a")
+    move = begin(broker)
+    broker.replicas.detach(broker.replica)
+    finish(broker)
+    assert (move.copy.deleted, move.source.deleted) == (True, False)
+
+
+def test_copy_that_has_failed_during_its_last_sync_does_not_replace_the_source() -> None:
+    broker, _ = at_stage("detached")
+    broker.files[1].syncs_to_fail = 100
+    broker.fail(1)
+    finish(broker)
+    broker.fill("b")
+    assert broker.stored() == ["a", "b"]
+
+
+def test_copy_drops_an_epoch_that_its_source_no_longer_has() -> None:
+    """The source's epoch 0 ends later than the copy's, so the copy must go back to its own end of that epoch."""
+    broker = Broker(2)
+    broker.assign(leader=2, epoch=2, directory=ONE)
+    broker.advance(50)
+    broker.respond(row(stored_batch(0, "a") + stored_batch(1, "old", epoch=1)))
+    move = begin(broker)
+    broker.until(lambda: move.copy.end_offset == 2)
+    broker.disks[1].slowdown = 1_000_000
+    broker.respond(row(diverging=(0, 3)), wait_ms=50)
+    broker.respond(row(stored_batch(1, "b") + stored_batch(2, "c") + stored_batch(3, "d", epoch=2)), wait_ms=50)
+    broker.disks[1].restore_speed()
+    finish(broker)
+    assert (place(broker), broker.stored(1)) == (1, ["a", "b", "c", "d"])

@@ -370,3 +370,10 @@ def test_damaged_follower_reports_itself_until_the_controller_responds() -> None
         broker.advance(110)
         assert [each["leader_recovery_state"] for each in proposed(broker)] == [DAMAGED] * attempts
         broker.requests[Api.ALTER_PARTITION][-1].respond(KafkaError(ErrorCode.REQUEST_TIMED_OUT))
+
+
+def test_snapshot_creates_the_replicas_that_it_assigns() -> None:
+    broker = Broker()
+    broker.assign(publish=False)
+    broker.publish(snapshot=True)
+    assert list(broker.replicas.all) == [("t", 0)]

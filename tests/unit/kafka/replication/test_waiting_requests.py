@@ -232,3 +232,46 @@ def test_move_holds_the_writes_of_clients_but_fails_the_brokers_own(broker: Brok
     assert (held, old.current(), len(broker.recoveries)) == ([[0], [1], []], broker.replica, 1)
     broker.advance(50)
     assert (held, [len(each) for each in own]) == ([[0], [1], [4]], [1] * 3)
+
+
+def test_write_to_the_only_replica_is_committed_when_it_is_stored(broker: Broker) -> None:
+    broker.assign(isr=(1,), replicas=(1,))
+    write = broker.append(acks=-1)
+    broker.advance(50)
+    assert write == [0]
+
+
+def test_retry_that_times_out_gets_the_error(broker: Broker) -> None:
+    writes = [broker.append(idempotent("x"), acks=-1) for _ in range(2)]
+    broker.advance(310)
+    assert writes == [["REQUEST_TIMED_OUT"]] * 2
+
+
+def test_failed_write_does_not_hold_up_those_of_a_later_epoch(broker: Broker) -> None:
+    broker.fill("a", "b")
+    broker.append("c")
+    broker.assign(leader=2, epoch=1)
+    broker.log.truncate_fully(0)
+    broker.assign(epoch=2)
+    broker.fill("d")
+    assert broker.stored() == ["d"]
+
+
+@pytest.mark.parametrize("epoch", [0, 1])
+def test_new_leader_epoch_cancels_a_truncation(broker: Broker, epoch: int) -> None:
+    broker.fill("a", "b")
+    broker.assign(leader=2, epoch=1)
+    broker.stop()
+    broker.start()
+    broker.log.truncate(1)
+    assert broker.log.truncating
+    broker.assign(leader=2, epoch=1 + epoch)
+    broker.advance(100)
+    assert broker.log.end_offset == 1 + epoch
+
+
+def test_deletion_fails_with_its_leader_epoch(broker: Broker) -> None:
+    deletion = Deletion(1)
+    broker.replica.await_deletion(deletion)
+    broker.assign(leader=2, epoch=1)
+    assert deletion.outcomes == ["NOT_LEADER_OR_FOLLOWER"]
