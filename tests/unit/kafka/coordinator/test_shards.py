@@ -3,7 +3,7 @@
 import pytest
 from tests.support.kafka_nodes import Client
 from tests.unit.kafka.coordinator.coordinator_bench import Call, error
-from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, describe, end
+from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, describe, end, verify
 
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction.metadata import ONGOING, PREPARE_COMMIT
@@ -34,3 +34,16 @@ def test_shard_that_is_closed_while_it_loads_does_nothing() -> None:
         bench.load(PREPARE_COMMIT)
         bench.resign()
     assert bench.stored("t") == []
+
+
+def test_leader_that_becomes_a_follower_closes_its_shard_and_does_not_coordinate() -> None:
+    bench = TransactionBench(STATE_TOPIC)
+    bench.load(ONGOING)
+    shard = bench.broker.coordinators.transactions.shards.for_key("x")
+    topics = [{"name": STATE_TOPIC, "partitions": [{"partition_index": 0, "replicas": [2, 1]}]}]
+    assert bench.error(Call(Api.ALTER_PARTITION_REASSIGNMENTS, 0, {"timeout_ms": 1000, "topics": topics})) == 0
+    election = {"timeout_ms": 1000, "topic_partitions": [{"topic": STATE_TOPIC, "partitions": [0]}]}
+    assert bench.error(Call(Api.ELECT_LEADERS, 2, election)) == 0
+    bench.advance(0.1)
+    assert not shard.loaded
+    assert bench.error(verify(0)) == ErrorCode.NOT_COORDINATOR

@@ -484,3 +484,80 @@ def test_loaded_group_keeps_its_leader() -> None:
     for stored, leader in ((ids["b"], ids["b"]), ("gone", ids["a"])):
         loaded.group.restore(0, {**bench.records[-1], "leader": stored}, 0)
         assert loaded.group.record()["leader"] == leader
+
+
+def test_members_of_a_full_group_can_rejoin_and_repeat_their_join() -> None:
+    bench = Bench(max_size=2)
+    ids = bench.stable("a", "b")
+    assert bench.join("first", ids["a"]) is None
+    bench.join_new("c")
+    assert bench.join("second", ids["a"]) is None
+    assert bench.responses["first"]["error_code"] == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_member_that_waits_for_the_others_to_rejoin_does_not_expire() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    bench.join("a", ids["a"])
+    for _ in range(3):
+        bench.heartbeat(ids["b"], 1)
+        bench.wait(6_000)
+    bench.join("b", ids["b"])
+    assert bench.responses["a"]["generation_id"] == 2
+
+
+def test_leader_stays_while_others_come_and_go() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b", "c")
+    bench.group.restore(0, bench.records[-1] | {"leader": ids["b"]}, 0)
+    bench.leave((ids["c"], None))
+    for name in "ab":
+        bench.join(name, ids[name])
+    assert bench.responses["a"]["leader"] == ids["b"]
+
+
+def test_loaded_member_has_its_rebalance_timeout_to_rejoin() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    bench.group.restore(0, bench.records[-1], 0)
+    bench.group.rebalance(bench.now * MILLISECOND)
+    bench.wait(59_999)
+    assert list(bench.group.members.by_id) == list(ids.values())
+    bench.wait(1)
+    assert bench.group.state == "Empty"
+
+
+def test_group_knows_since_when_it_is_empty_also_after_loading() -> None:
+    bench = Bench()
+    bench.leave((bench.stable("a")["a"], None))
+    assert bench.group.since == bench.now * MILLISECOND > 0
+    bench.group.restore(500, bench.records[-1], 200)
+    assert bench.group.since == 300
+
+
+def test_description_has_the_metadata_only_of_a_stable_group_and_the_assignment_until_the_next_one() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    for protocol, metadata in (("range", subscription("t")), ("", b"")):
+        row = bench.group.describe_group()
+        assert (row["protocol_type"], row["protocol_data"]) == ("consumer", protocol)
+        assert (row["members"][0]["member_metadata"], row["members"][0]["member_assignment"]) == (
+            metadata,
+            member.encode(),
+        )
+        bench.join_new(f"after {protocol}")
+
+
+def test_member_cannot_use_an_instance_id_that_it_has_not_joined_with() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    assert bench.heartbeat(member, 1, "i") == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_pending_member_that_leaves_an_empty_group_begins_no_generation() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    bench.leave((member, None))
+    pending = (bench.join("b") or {})["member_id"]
+    assert bench.leave((pending, None)) == [ErrorCode.NONE]
+    assert (bench.group.state, bench.group.generation) == ("Empty", 2)

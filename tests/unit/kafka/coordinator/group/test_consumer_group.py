@@ -100,6 +100,12 @@ def test_member_with_another_subscription_takes_only_its_share() -> None:
     assert len(second["new"]) == 10
 
 
+def test_uniform_assignor_gives_the_remainder_to_a_member_that_has_none_of_it() -> None:
+    before: dict[str, PartitionSet] = {"a": frozenset({(b"t", 0), (b"t", 1)})}
+    found = ASSIGNORS["uniform"](dict.fromkeys("abc", frozenset([b"t"])), {b"t": 5}, before)
+    assert sorted(map(len, found.values())) == [1, 2, 2]
+
+
 def test_range_assignor_gives_consecutive_partitions_in_member_order() -> None:
     subscriptions = {"c": frozenset([b"t", b"u"]), "a": frozenset([b"t", b"u"]), "b": frozenset([b"t"])}
     found = ASSIGNORS["range"](subscriptions, {b"t": 2, b"u": 3}, {})

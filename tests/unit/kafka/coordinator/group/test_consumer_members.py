@@ -12,6 +12,7 @@ from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
 from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
+from quorate.kafka.coordinator.group.consumer.topics import MemberAcls
 from quorate.kafka.metadata.image import MetadataDelta
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
@@ -308,3 +309,130 @@ def test_only_the_records_that_change_are_written() -> None:
     bench.wait(1_000)
     assert bench.beat("a", 3).assigned == partitions(0, 1, 2, 3)
     bench.check_log()
+
+
+def test_assignment_that_changes_no_target_is_stored_too() -> None:
+    bench = Members(interval=1_000)
+    bench.beat("a")
+    bench.beat("b", topics=())
+    bench.beat("a", 2, topics=())
+    bench.beat("a", 2, topics=("t",), owned=ALL)
+    bench.wait(1_000)
+    bench.beat("b", 2)
+    assert bench.group.assignment_epoch == bench.group.epoch
+    bench.check_log()
+
+
+def test_first_heartbeat_is_full_and_a_later_one_needs_every_field() -> None:
+    bench = Members()
+    assert bench.request("a", 0, owned=None).is_full
+    assert not bench.request("a", 2, topics=("t",), owned=ALL).is_full
+
+
+def test_static_member_that_leaves_frees_the_partitions_that_it_was_revoking() -> None:
+    bench = Members()
+    bench.beat("a", instance_id="i")
+    bench.beat("b")
+    revoking = bench.beat("a", 2).revoking
+    bench.leave("a", -2, instance_id="i")
+    assert bench.beat("b", 3).assigned == revoking
+
+
+@pytest.mark.parametrize("classic", [None, CLASSIC])
+def test_static_member_that_returns_keeps_its_target_and_causes_no_rebalance(
+    classic: ClassicMemberMetadata | None,
+) -> None:
+    bench = Members()
+    bench.beat("a", instance_id="i", classic=classic)
+    if classic is None:
+        bench.leave("a", -2, instance_id="i")
+    member = bench.beat("b", instance_id="i", classic=classic)
+    assert (member.epoch, member.assigned, bench.group.targets, bench.group.static) == (2, ALL, {"b": ALL}, {"i": "b"})
+    assert bench.beat("c").assigned == frozenset()
+    bench.check_log()
+
+
+def test_member_that_rejoins_has_given_up_its_partitions() -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    bench.beat("a", 2)
+    member = bench.beat("a")
+    assert (member.epoch, len(member.assigned), member.revoking) == (3, 2, frozenset())
+    assert bench.beat("b", 3).assigned == ALL - member.assigned
+
+
+def test_member_that_must_revoke_again_moves_one_epoch_ahead() -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    kept = bench.beat("a", 2).assigned
+    bench.beat("c")
+    assert bench.beat("a", 2, owned=ALL).assigned == kept
+    member = bench.beat("a", 2, owned=kept)
+    assert (member.epoch, member.previous_epoch, len(member.assigned), len(member.revoking)) == (3, 2, 1, 1)
+
+
+def test_tombstones_of_a_group_cover_all_its_records() -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    assert {key for key, _ in bench.log} == {key for key, _ in records.tombstones(bench.group)}
+    bench.leave("a")
+    kept = {key for key, value in dict(bench.log).items() if value is not None}
+    assert kept == {key for key, _ in records.tombstones(bench.group)}
+
+
+class Acls:
+    """An authorizer that lets each principal describe the topics whose names are letters of the principal."""
+
+    def authorize(self, principal: str, host: str, operation: int, kind: int, name: str) -> bool:
+        return name in principal
+
+
+def with_acls(interval: int = 0) -> tuple[Members, Callable[[str], MemberAcls]]:
+    """Return a group that also has the topic ``u``, and a function that returns the ACLs of a principal."""
+    bench = Members(interval)
+    set_leaders(bench.image, "u", 1)
+    authorizer: Any = Acls()
+    return bench, lambda principal: MemberAcls(authorizer, principal, "")
+
+
+@pytest.mark.parametrize("interval", [0, 1_000])
+def test_regex_matches_only_the_topics_that_the_member_may_describe(interval: int) -> None:
+    bench, acls = with_acls(interval)
+    member = bench.beat("a", topics=(), regex=".", acls=acls("tu"))
+    assert set(bench.topics.names(member.assigned)) == {"t", "u"}
+    assert bench.beat("a", 2, acls=acls("tu")).epoch == bench.group.epoch == 2
+    member = bench.beat("a", 2, acls=acls("t"))
+    assert (member.assigned, list(bench.topics.names(member.revoking)), bench.group.epoch) == (ALL, ["u"], 3)
+
+
+def test_topic_that_is_hidden_from_one_member_moves_to_another() -> None:
+    bench, acls = with_acls()
+    bench.beat("a", topics=(), regex="u", acls=acls("u"))
+    bench.beat("b", topics=(), regex="u", acls=acls("u"))
+    bench.beat("a", 2, acls=acls(""), owned=frozenset())
+    assert bench.topics.names(bench.beat("b", 3, acls=acls("u")).assigned) == {"u": [0]}
+
+
+def test_assignment_by_assumed_acls_is_corrected_within_the_interval() -> None:
+    bench, acls = with_acls(1_000)
+    bench.beat("b", topics=(), regex="u")
+    bench.wait(1_000)
+    bench.beat("a", topics=(), regex="t", acls=acls("t"))
+    assert bench.group.targets["b"] == frozenset()
+    bench.beat("b", 2, acls=acls("u"))
+    assert bench.topics.names(bench.group.targets["b"]) == {"u": [0]}
+
+
+@pytest.mark.parametrize("stored", [False, True])
+def test_acls_of_a_member_that_is_gone_are_not_assumed_for_others(stored: bool) -> None:
+    bench, acls = with_acls()
+    if stored:
+        bench.beat("a", topics=(), regex="t", acls=acls(""))
+        bench.leave("a")
+    else:
+        bench.group.heartbeat(0, bench.request("a", 0, regex="t", acls=acls("")), bench.topics, SESSION, 3, 0)
+        bench.wait(SESSION)
+    assert bench.beat("b", topics=(), regex="t").assigned == ALL

@@ -172,3 +172,29 @@ def test_tombstone_removes_only_its_own_offset() -> None:
     for topic in ("missing", "t"):
         store.remove(("g", topic, 0))
     assert list(store.of_group("g")) == ["u"]
+
+
+def test_tombstone_keeps_the_other_partitions_of_its_topic() -> None:
+    store = OffsetStore()
+    for number in (0, 1):
+        store.put(("g", "t", number), CommittedOffset(5, -1, "", 0))
+    store.remove(("g", "t", 0))
+    assert list(store.of_group("g")["t"]) == [1]
+
+
+def test_offset_with_an_unknown_tagged_field_keeps_its_topic_id() -> None:
+    value = records.offset_value(CommittedOffset(5, -1, "", 0, topic_id=b"t" * 16))
+    extended = value[:-19] + b"\2" + value[-18:] + b"\x09\1?"
+    assert records.read_offset_value(extended).topic_id == b"t" * 16
+
+
+def test_offset_with_null_metadata_is_rejected() -> None:
+    # Without a check of the length, the byte 0 would pass as the first one of the timestamp.
+    value = records.offset_value(CommittedOffset(5, -1, "", 0, topic_id=b"t" * 16))
+    with pytest.raises(RemoteProtocolError):
+        records.read_offset_value(value[:14] + value[15:])
+
+
+@pytest.mark.parametrize(("key", "partition"), [("g", 3), ("ä", 28), ("€a", 31)])
+def test_key_has_the_partition_that_kafka_gives_it(key: str, partition: int) -> None:
+    assert partition_of(key, 50) == partition

@@ -4,6 +4,7 @@ import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import Call, error
 from tests.unit.kafka.coordinator.group.group_calls import (
     GroupBench,
+    assigned,
     beat,
     commit,
     delete_groups,
@@ -23,7 +24,7 @@ from quorate.kafka.coordinator.group.shard import GROUPS_PER_TURN
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.transaction.metadata import EMPTY
 from quorate.kafka.metadata.image import MetadataDelta, TopicImage
-from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.protocol import ErrorCode, unpack
 
 
 def old_offset(group: str, topic: str = "t", partition: int = 0) -> tuple[bytes, bytes]:
@@ -321,3 +322,100 @@ def test_group_is_deleted_once_however_many_checks_find_it_expired() -> None:
     with bench.stalled():
         bench.advance(0.7)
     assert [value for _, value in bench.stored(OFFSETS_TOPIC)[1:]] == [None, None]
+
+
+# ---- what the next coordinator loads
+
+
+def compacted(bench: GroupBench) -> dict[bytes, bytes]:
+    """Return the records that compaction keeps."""
+    return {key: value for key, value in dict(bench.stored(OFFSETS_TOPIC)).items() if key and value}
+
+
+def test_group_that_changes_its_protocol_leaves_no_records_of_the_old_one() -> None:
+    bench = GroupBench()
+    empty_group(bench, "consumer")
+    bench.stable()
+    assert {records.key_version(key) for key in compacted(bench)} == {1, records.GROUP}
+    bench.ask(beat("a"))
+    assert records.group_key("g") not in compacted(bench)
+    before = bench.env.wall_ms()
+    bench.ask(beat("a", -1))
+    bench.advance(0.01)
+    stored = compacted(bench)
+    assert {records.key_version(key) for key in stored} == {1, records.GROUP}
+    assert unpack(("GroupMetadataValue",), stored[records.group_key("g")])[2]["current_state_timestamp"] >= before
+
+
+def test_loaded_consumer_group_keeps_the_members_that_stayed_until_their_sessions_end() -> None:
+    bench = GroupBench(
+        group_consumer_min_session_timeout_ms=1000,
+        group_consumer_session_timeout_ms=1000,
+        group_consumer_min_heartbeat_interval_ms=100,
+        group_consumer_heartbeat_interval_ms=100,
+    )
+    for call in (beat("a"), beat("b"), beat("b", -1)):
+        bench.ask(call)
+    before = bench.consumers()
+    bench.reload()
+    assert bench.consumers() == before
+    bench.advance(1.1)
+    assert bench.groups() == {"g": "consumer Empty"}
+
+
+def test_retention_starts_with_the_load_if_the_record_of_the_group_has_no_time() -> None:
+    bench = GroupBench(offsets_retention_check_interval_ms=200)
+    for name, since in (("unknown", -1), ("old", 0)):
+        value = records.group_value({"protocol_type": "consumer", "current_state_timestamp": since})
+        bench.append(OFFSETS_TOPIC, [(records.group_key(name), value), old_offset(name)])
+    bench.reload()
+    bench.advance(0.3)
+    assert list(bench.groups()) == ["unknown"]
+
+
+def test_shard_that_is_closed_while_it_loads_never_serves() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    with bench.stalled():
+        bench.append(OFFSETS_TOPIC, [old_offset("g")])
+        bench.reload()
+        shard = bench.broker.coordinators.groups.shards.by_partition[0]
+        bench.resign()
+    assert not shard.loaded
+
+
+def test_load_keeps_the_pending_offset_of_a_topic_that_replaces_a_deleted_one() -> None:
+    bench = GroupBench()
+    bench.load(EMPTY)
+    old = records.offset_value(CommittedOffset(5, -1, "", 0, topic_id=b"?" * 16))
+    bench.append(OFFSETS_TOPIC, [(records.offset_key(("g", "t", number)), old) for number in (0, 1)])
+    bench.ask(txn_commit(7))
+    bench.reload()
+    bench.ask(end(version=5))
+    bench.advance(0.01)
+    assert bench.offsets() == {("t", 0): 7}
+
+
+def test_deleted_topic_takes_only_its_own_offsets_also_from_a_shard_that_loads() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.create("u")
+    with bench.stalled():
+        bench.append(OFFSETS_TOPIC, [old_offset("g", topic) for topic in "tu"])
+        bench.reload()
+        bench.delete("u")
+    assert bench.offsets() == {("t", 0): 5}
+
+
+def test_member_gets_the_partitions_of_a_topic_that_is_created_later() -> None:
+    bench = GroupBench()
+    for epoch in (0, 2):
+        bench.ask(beat("a", epoch, subscribed_topic_names=["u"]))
+    bench.create("u")
+    assert assigned(bench.ask(beat("a", 2))) == [0]
+
+
+def test_check_for_expired_offsets_is_repeated() -> None:
+    bench = GroupBench(offsets_retention_check_interval_ms=100)
+    bench.advance(0.25)
+    bench.ask(commit(version=4, retention_time_ms=1))
+    bench.advance(0.2)
+    assert bench.groups() == {}

@@ -241,3 +241,10 @@ def test_generation_does_not_begin_while_all_its_members_are_absent() -> None:
     bench.wait(61_000)
     assert (bench.group.state, bench.group.generation) == ("PreparingRebalance", 1)
     assert (bench.join("b", ids["b"], instance_id="b") or {})["generation_id"] == 2
+
+
+def test_member_id_begins_with_the_instance_id() -> None:
+    bench = Bench()
+    bench.join("a", instance_id="i")
+    bench.wait(3_000)
+    assert bench.responses["a"]["member_id"].startswith("i-")

@@ -1,5 +1,6 @@
 """Tests for the transaction coordinator's requests: their validation, their errors, and the confirmation of state."""
 
+from tests.unit.kafka.client_requests import create
 from tests.unit.kafka.coordinator.coordinator_bench import Call, error, error_codes
 from tests.unit.kafka.coordinator.transaction.transaction_bench import (
     TransactionBench,
@@ -12,7 +13,7 @@ from tests.unit.kafka.coordinator.transaction.transaction_bench import (
     verify,
 )
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
+from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC, partition_of
 from quorate.kafka.coordinator.shards import KEY_MAX
 from quorate.kafka.coordinator.transaction.metadata import COMPLETE_COMMIT, EMPTY, EPOCH_MAX, ONGOING, unpack_state
 from quorate.kafka.protocol import Api, ErrorCode
@@ -101,7 +102,8 @@ def test_requests_are_served_only_by_a_coordinator_that_has_loaded() -> None:
     calls = [init(), add(0), verify(0), add_offsets(), end(), describe("x")]
     with bench.stalled():
         bench.load(ONGOING)
-        assert {bench.error(call) for call in (*calls, list_all())} == {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
+        assert {bench.error(call) for call in calls} == {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
+        assert error(bench.begin(list_all())()) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     assert bench.error(verify(0)) == 0
     bench.resign()
     assert {bench.error(call) for call in calls} == {ErrorCode.NOT_COORDINATOR}
@@ -155,3 +157,35 @@ def test_end_of_the_last_epoch_waits_for_an_unused_producer_id() -> None:
     assert response["producer_id"] > 7
     assert bench.ask(call) == response
     assert bench.error(add(0, producer=response["producer_id"], epoch=0)) == 0
+
+
+def test_transaction_of_an_older_producer_is_stored_with_its_version() -> None:
+    bench = TransactionBench()
+    bench.load(EMPTY, version=2)
+    assert bench.error(add(0)) == 0
+    assert unpack_state(bench.stored(STATE_TOPIC)[-1][1] or b"").version == 0
+
+
+def test_transaction_that_a_faster_clock_has_begun_is_listed() -> None:
+    bench = TransactionBench()
+    bench.load(ONGOING, started=bench.env.wall_ms() + 5000)
+    assert [row["transactional_id"] for row in bench.ask(list_all())["transaction_states"]] == ["x"]
+
+
+def test_response_about_several_shards_waits_for_each_and_hides_only_the_unconfirmed() -> None:
+    bench = TransactionBench(STATE_TOPIC, request_timeout_ms=1000)
+    bench.delete(STATE_TOPIC)
+    rows = [{"partition_index": 0, "broker_ids": [1]}, {"partition_index": 1, "broker_ids": [1]}]
+    create(bench.client, STATE_TOPIC, num_partitions=-1, assignments=rows)
+    topics = [{"name": STATE_TOPIC, "partitions": [{"partition_index": 1, "replicas": [1, 2]}]}]
+    assert bench.error(Call(Api.ALTER_PARTITION_REASSIGNMENTS, 0, {"timeout_ms": 1000, "topics": topics})) == 0
+    bench.advance(0.1)
+    bench.load(ONGOING)
+    assert [partition_of(name, 2) for name in "xy"] == [0, 1]
+    with bench.stalled():
+        replies = [bench.begin(call) for call in (describe("x", "y"), list_all())]
+        assert [reply() for reply in replies] == [None, None]
+        bench.advance(1)
+        described, listed = (reply() or {} for reply in replies)
+    assert [row["error_code"] for row in described["transaction_states"]] == [0, ErrorCode.COORDINATOR_NOT_AVAILABLE]
+    assert error(listed) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS

@@ -1,5 +1,7 @@
 """Tests that a transactional id has one transition at a time, and that the log has its states in their order."""
 
+from typing import Any
+
 import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import error
 from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, add, describe, end, init
@@ -8,12 +10,15 @@ from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction.metadata import (
     COMPLETE_COMMIT,
     EMPTY,
+    EPOCH_MAX,
     ONGOING,
     PREPARE_ABORT,
     PREPARE_COMMIT,
     transaction_key,
 )
-from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
+from quorate.kafka.coordinator.transaction.shard import TransactionShard
+from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL
 
 
@@ -158,7 +163,7 @@ def test_closed_shard_has_no_timeouts(caplog: pytest.LogCaptureFixture) -> None:
     assert bench.history() == ["Ongoing"]
 
 
-def test_load_skips_markers_and_records_without_a_key() -> None:
+def test_load_skips_markers_and_records_without_a_key(caplog: pytest.LogCaptureFixture) -> None:
     bench = TransactionBench()
     bench.load(EMPTY)
     bench.append(STATE_TOPIC, [(None, b"value")])
@@ -168,3 +173,82 @@ def test_load_skips_markers_and_records_without_a_key() -> None:
     bench.append(STATE_TOPIC, [marker], attributes=TRANSACTIONAL | CONTROL, producer_id=9, producer_epoch=0)
     bench.reload()
     assert bench.described()["transaction_state"] == "Empty"
+    assert "invalid record" not in caplog.text
+
+
+def test_complete_record_is_written_again_if_it_is_refused() -> None:
+    bench = TransactionBench()
+    bench.load(ONGOING)
+    assert bench.error(end()) == 0
+    with bench.refusing(STATE_TOPIC):
+        bench.advance(0.1)
+        assert bench.history() == ["Ongoing", "PrepareCommit"]
+    bench.advance(0.1)
+    assert bench.history() == ["Ongoing", "PrepareCommit", "CompleteCommit"]
+
+
+def test_complete_record_is_written_if_the_next_transaction_cannot_begin() -> None:
+    bench = TransactionBench("t")
+    with bench.stalled():
+        bench.load(PREPARE_COMMIT)
+        bench.configure(STATE_TOPIC, "max.message.bytes", 20)
+        reply = bench.begin(add(1))
+    assert error(reply()) == ErrorCode.UNKNOWN_SERVER_ERROR
+    bench.configure(STATE_TOPIC, "max.message.bytes", 1 << 20)
+    bench.advance(0.1)
+    assert bench.history() == ["PrepareCommit", "CompleteCommit"]
+
+
+def test_only_a_request_that_can_replace_the_producer_id_waits_for_an_unused_one() -> None:
+    bench = TransactionBench()
+    bench.load(EMPTY, epoch=EPOCH_MAX - 1)
+    assert bench.error(add(0, epoch=EPOCH_MAX - 1)) == 0
+
+
+@pytest.mark.parametrize(
+    ("failure", "expected"),
+    [
+        (None, []),
+        (KafkaError(ErrorCode.PRODUCER_FENCED), [ErrorCode.PRODUCER_FENCED]),
+        (ValueError("planted"), [ErrorCode.UNKNOWN_SERVER_ERROR]),
+    ],
+)
+def test_operation_that_has_waited_runs_once_and_fails_at_most_once(
+    failure: Exception | None, expected: list[ErrorCode]
+) -> None:
+    bench = TransactionBench(STATE_TOPIC)
+    bench.load(EMPTY)
+    ids: Any = None
+    context = OperationContext(
+        bench.env, bench.broker.coordinators.transactions.shards, ids, bench.broker.replicas.deadlines
+    )
+    seen: list[int] = []
+    errors: list[ErrorCode] = []
+
+    def action(shard: TransactionShard, fresh_id: int) -> None:
+        seen.append(shard.get("x").state.status)
+        if failure is not None:
+            raise failure
+
+    operation = TransactionOperation(context, "x", action, errors.append)
+    with bench.stalled():
+        bench.begin(add(0))
+        bench.run(operation.run)
+    bench.advance(0.3)
+    bench.run(lambda: operation.fail(ErrorCode.NOT_COORDINATOR))
+    assert (seen, errors) == ([ONGOING], expected)
+
+
+def test_barrier_confirms_only_the_reads_before_it_and_pauses_before_the_next() -> None:
+    bench = TransactionBench(STATE_TOPIC)
+    barrier = bench.broker.coordinators.transactions.shards.for_key("x").barrier
+    results: list[ErrorCode] = []
+
+    def turn() -> None:
+        for _ in range(3):
+            barrier.confirm(results.append)
+
+    bench.run(turn)
+    assert (results, len(bench.stored(STATE_TOPIC))) == ([0], 1)
+    bench.advance(0.1)
+    assert (results, len(bench.stored(STATE_TOPIC))) == ([0] * 3, 2)
