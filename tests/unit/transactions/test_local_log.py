@@ -801,3 +801,13 @@ def test_forked_child_neither_waits_for_the_parents_threads_nor_writes_their_dec
         log.forked()
         in_thread(lambda: log.decide(record(2)))()
     assert list(decisions(log)) == [gtid(2).text]
+
+
+def test_forked_child_reads_a_file_that_was_compacted_before_the_fork(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = LocalLog(path)
+    log.decide(record(1))
+    compact(log, monkeypatch)
+    log.forked()
+    assert list(decisions(log)) == [gtid(1).text]

@@ -180,9 +180,13 @@ def test_position_acknowledges_a_write_at_once() -> None:
 
 
 def test_follower_without_new_positions_stays_in_the_isr() -> None:
+    """The first write after a long pause must not find the follower's last position out of date."""
     leader = Leader(refresh_ms=LAG_MS // 6)
     for _ in range(20):
         assert not leader.fetch().waits(101)
+    leader.write(0)
+    leader.replica.tick()
+    leader.advance()
     assert leader.requests[Api.ALTER_PARTITION] == []
 
 
@@ -383,3 +387,50 @@ def test_failed_read_is_counted() -> None:
     leader.write(0)
     leader.fail(0)
     assert (leader.fetch().errors(), leader.replica.traffic.failed_fetches) == ({0: ErrorCode.KAFKA_STORAGE_ERROR}, 1)
+
+
+def test_read_of_a_replaced_request_adds_nothing_to_the_next_one() -> None:
+    leader = Leader()
+    leader.write(0)
+    leader.restart()
+    leader.fetch({0: 0})
+    request = leader.fetch({1: 0}, session_epoch=0)
+    assert request.high_watermarks() == {1: 0}
+    leader.session_epoch = 1
+    assert leader.fetch().waits(50)
+
+
+def test_omitted_partition_is_not_sent_twice() -> None:
+    leader = Leader()
+    leader.write(0, 1)
+    assert [leader.fetch(max_bytes=1).records() for _ in range(2)] == [{0: ["x"]}, {1: ["x"]}]
+    assert leader.fetch().waits()
+
+
+def test_records_in_flight_are_not_sent_again_after_a_later_write() -> None:
+    leader = Leader(1)
+    request = leader.fetch(min_bytes=1000)
+    leader.write(0)
+    leader.append("y", acks=0)
+    leader.until(lambda: leader.log.written_offset == 2)
+    request.force_complete()
+    assert request.records()
+    assert leader.fetch().waits()
+
+
+def test_record_larger_than_the_response_limit_is_sent() -> None:
+    leader = Leader(1)
+    leader.write(0)
+    assert leader.fetch(max_bytes=0).records() == {0: ["x"]}
+
+
+@pytest.mark.parametrize(
+    ("last_epoch", "error", "diverging"), [(-1, ErrorCode.OFFSET_OUT_OF_RANGE, None), (0, ErrorCode.NONE, (0, 1))]
+)
+def test_position_beyond_the_log_leaves_the_session(
+    last_epoch: int, error: ErrorCode, diverging: tuple[int, int] | None
+) -> None:
+    leader = committed(1)
+    leader.fetch({0: 1}, max_wait_ms=0)
+    row = leader.fetch(topics=[(leader.topic_id, [(0, 0, 5, last_epoch, 0, 100)])]).rows()[0]
+    assert (row[1], row[4], leader.replica.followers) == (error, diverging, {})
