@@ -1,8 +1,8 @@
 """Three Kafka nodes under faults, with acks=all and min.insync.replicas=2.
 
-No acknowledged record may be lost or duplicated, and all consumers must see the same order. One test injects each fault
-once, and ``make soak`` injects them in random order for its time budget. QUORATE_TEST_KIND=apache runs Apache Kafka
-instead, to validate the tests.
+No acknowledged record may be lost or duplicated, and all consumers must see the same order. CI injects the faults of
+``IN_CI``. ``make soak`` injects each fault once, and then in random order for its time budget. QUORATE_TEST_KIND=apache
+runs Apache Kafka instead, to validate the tests.
 """
 
 import json
@@ -10,7 +10,7 @@ import os
 import random
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -122,6 +122,8 @@ def isolate_and_crash(env: Environment) -> None:
 
 
 FAULTS = (crash, pause, cut, half_cut, isolate_and_crash, wipe, outage, roll)
+IN_CI = (pause, isolate_and_crash, wipe, roll)
+"""A pause, a partition, a crash, a lost disk and a graceful restart."""
 
 
 @pytest.fixture
@@ -134,12 +136,15 @@ def env(tmp_path: Path) -> Iterator[Environment]:
 
 
 @pytest.mark.timeout(900)
-def test_each_fault_loses_no_record(env: Environment, tmp_path: Path, report: list[str]) -> None:
+@pytest.mark.parametrize("faults", [IN_CI, pytest.param(FAULTS, marks=pytest.mark.soak)], ids=["some", "all"])
+def test_each_fault_loses_no_record(
+    env: Environment, faults: Sequence[Callable[[Environment], None]], tmp_path: Path, report: list[str]
+) -> None:
     if reason := why_no_apache():
         pytest.skip(reason)
     java = JavaLoad(env.load, tmp_path)
     try:
-        for fault in FAULTS:
+        for fault in faults:
             began = time.monotonic()
             fault(env)
             whole = time.monotonic() - began

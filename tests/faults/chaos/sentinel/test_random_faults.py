@@ -29,7 +29,7 @@ from tests.support import soaking
 from tests.support.namespaces import network_or_skip
 from tests.support.redis import MASTER_NAME, REDIS, STRICT, Fleet, Node, why_no
 
-SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "10"))
+SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "25"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", STRICT)
 DURABLE = {"appendonly": "yes", "appendfsync": "no"}
@@ -115,6 +115,7 @@ class Faults:
         return lambda: None if sentinel.process.alive else sentinel.start(wait=False)
 
 
+@pytest.mark.soak
 @pytest.mark.chaos
 @pytest.mark.timeout(SECONDS + 300)
 def test_random_faults_lose_no_confirmed_write(tmp_path: Path, report: list[str]) -> None:

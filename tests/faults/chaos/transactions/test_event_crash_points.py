@@ -392,13 +392,14 @@ def test_rows_and_events_match_after_a_fault_at_every_point(
     stage.verify_transfers()
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("home", "scenario", "fault"),
     [
         ("orders", "commit", coordinator_dies),
-        pytest.param("stock", "commit", coordinator_pauses_until_after_recovery, marks=pytest.mark.soak),
-        pytest.param("orders", "commit", postgres_dies, marks=pytest.mark.soak),
+        ("stock", "commit", coordinator_pauses_until_after_recovery),
+        ("orders", "commit", postgres_dies),
     ],
 )
 def test_decision_log_inside_a_database(

@@ -162,6 +162,7 @@ def bank(tmp_path: Path) -> Iterator[Bank]:
         yield made
 
 
+@pytest.mark.soak
 @pytest.mark.chaos
 @pytest.mark.timeout(int(SECONDS * 2 + 1200))
 def test_total_balance_is_preserved(bank: Bank, tmp_path: Path, report: list[str]) -> None:
