@@ -1,5 +1,6 @@
 """Directed tests for when the cleaner runs, when it gives up, and which batches it keeps."""
 
+from itertools import count
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ from tests.support.kafka_logs import START_MS, all_records, batch
 from tests.support.raw_batches import framed, record
 from tests.unit.kafka.log.log_bench import Bench, end_transaction, marker, path, produce
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
 from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata
 from quorate.kafka.log.damage import Damage
@@ -182,6 +184,7 @@ def test_copy_is_durable_before_its_swap_and_the_swap_before_the_log_counts_as_c
     manifest = bench.manifest()
     assert (manifest.cleaned_offset, manifest.rewriting, [each.end for each in manifest.segments]) == (6, False, [6, 6])
     assert (bench.bases(), bench.bases(SWAP), bench.snapshots()) == ([0, 6], [], [6])
+    assert (log.segments.snapshots, bench.bases(".damaged")) == ([6], [])
 
 
 def test_cleaned_segments_are_merged_up_to_the_segment_size() -> None:
@@ -300,3 +303,37 @@ def test_each_transactional_batch_belongs_to_the_aborted_transaction_around_it()
     flags = {0: TRANSACTIONAL, 1: TRANSACTIONAL, 2: 0, 3: TRANSACTIONAL, 5: TRANSACTIONAL, 6: TRANSACTIONAL}
     batches = [read_batch(batch(base_offset=offset, attributes=flags[offset], producer_id=7)) for offset in flags]
     assert [each.base_offset for each in batches if transactions.is_aborted(each)] == [1, 3, 6]
+
+
+def test_pass_reads_only_segments_that_are_synced() -> None:
+    bench = keyed()
+    bench.log().append_as_leader(batch(keys=[b"a"]), 0, START_MS)
+    log = bench.commit()
+    log.roll(1)
+    bench.begin(clean_if_dirty(log, START_MS))
+    bench.until(lambda: bench.bases(CLEANED))
+    assert log.recovery_point.offset == 1
+
+
+def test_last_batch_of_each_cleaned_segment_stays() -> None:
+    bench = keyed("xaa", "yaa", "za", segment_bytes=3 * len(batch(keys=[b"a"])))
+    assert clean(bench)
+    assert counts(bench) == {0: 1, 2: 0, 3: 1, 5: 0, 6: 1, 7: 1}
+
+
+@pytest.mark.parametrize(("batches", "records", "pauses"), [(10, 1, 20), (1, 2 * STEP + 1, 6)])
+def test_pass_yields_to_the_event_loop_when_its_time_slice_is_over(
+    batches: int, records: int, pauses: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = bytes(framed(b"".join(map(record, range(records))), records, START_MS)) * batches
+
+    def turns(tick: int) -> int:
+        """Return the events of a pass during which each look at the clock takes ``tick`` nanoseconds."""
+        bench, clock = keyed(), count(0, tick)
+        bench.log().append_as_leader(data, 0, START_MS, client=False)
+        log = put(bench, "")
+        monkeypatch.setattr(bench.env, "now", lambda: bench.scheduler.now + next(clock))
+        results = bench.begin(clean_if_dirty(log, START_MS))
+        return sum(bench.scheduler.step() for _ in iter(lambda: bool(results), True))
+
+    assert turns(3 * MILLISECOND) - turns(0) >= pauses

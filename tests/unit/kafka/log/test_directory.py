@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from tests.support.kafka_logs import START_MS, TOPIC_ID, VirtualTime, batch
-from tests.unit.kafka.log.log_bench import DAY_MS, SIZE, Bench, aborted_transaction, path, produce
+from tests.unit.kafka.log.log_bench import DAY_MS, SIZE, Bench, aborted_transaction, append, path, produce
 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import unpack_offsets
@@ -249,7 +249,9 @@ def test_new_log_shares_nothing_with_a_deleted_one_of_its_name() -> None:
 @pytest.mark.parametrize("records", [0, 2])
 def test_log_that_is_set_aside_is_kept_and_missing_if_it_had_committed_records(records: int) -> None:
     bench = Bench(file_delete_delay_ms=10)
-    bench.directory.set_aside(bench.filled(records), "test")
+    log = bench.filled(records)
+    bench.settle(5000)
+    bench.directory.set_aside(log, "test")
     bench.settle()
     bench.crash()
     assert (bench.start().missing, len(folders(bench, STRAY))) == ({KEY: 2} if records else {}, 1)
@@ -423,3 +425,25 @@ def test_scrubber_leaves_a_log_that_goes_away(change: str) -> None:
     bench.settle(3000)
     assert (directory.scrubber.passes, log.damaged) == (1, False)
     assert directory.scrubber.bytes_read - read == (SIZE if change == "shortened" else 0)
+
+
+def test_checkpointer_skips_a_log_that_is_deleted_before_its_turn() -> None:
+    bench = Bench()
+    directory = restarted(bench, Bench.schedule._replace(recovery_bytes=0))
+    logs = [bench.log("t", number) for number in range(5)]
+    for log in logs:
+        append(log, 1 + log.partition)
+    bench.until(lambda: logs[4].segments.snapshots)
+    directory.delete(logs[0])
+    bench.settle()
+    assert ([log.recovery_point.synced_prefix is not None for log in logs], bench.failures) == (
+        [False, *[True] * 4],
+        [],
+    )
+
+
+def test_records_are_kept_forever_without_a_retention_limit() -> None:
+    bench = Bench(retention_ms=-1)
+    log = bench.filled(2, 2)
+    bench.wait(lambda done: bench.directory.delete_old(lambda: done(None)))
+    assert log.start_offset == 0

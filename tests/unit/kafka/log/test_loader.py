@@ -47,7 +47,7 @@ def files_of(bench: Bench) -> dict[str, bytes]:
 @pytest.mark.parametrize("kafka", [False, True])
 def test_clean_start_reads_no_old_batch_and_changes_no_segment(kafka: bool) -> None:
     bench = stopped(3, 3, 3)
-    bench.content(0)[SIZE - 1] ^= 1
+    bench.content(0)[-1] ^= 1
     before = files_of(bench)
     if kafka:
         as_kafkas(bench)
@@ -266,12 +266,13 @@ def test_log_below_its_high_watermark_is_incomplete_but_reuses_offsets_that_were
     assert bench.restart().health.loss_unbounded
 
 
-def test_damaged_tail_keeps_the_offsets_below_the_high_watermark_unused() -> None:
+@pytest.mark.parametrize("byte", [-5, 6 - SIZE], ids=["value", "offset"])
+def test_damaged_tail_keeps_the_offsets_below_the_high_watermark_unused(byte: int) -> None:
     bench = Bench()
     bench.filled(4)
     bench.crash()
     bench.write(HIGH_WATERMARKS, pack_offsets({("t", 0): 4}))
-    bench.content(0)[-5] ^= 1
+    bench.content(0)[byte] ^= 1
     log = bench.reopen()
     assert (log.end_offset, log.health.expected_end, log.health.loss_unbounded) == (3, 4, True)
 
@@ -400,3 +401,78 @@ def test_swap_that_has_renamed_its_log_file_is_completed() -> None:
     bench.files.rename(path(0, INDEX), path(0, INDEX + SWAP))
     bench.reopen()
     assert files_of(bench) == before
+
+
+# ---- what the manifest proves
+
+
+@pytest.mark.parametrize(("recovery_point", "read"), [(2, True), (4, False)])
+def test_segment_after_the_recovery_point_is_read_although_the_manifest_lists_it(
+    recovery_point: int, read: bool
+) -> None:
+    bench = Bench()
+    bench.filled(2, 2, 2)
+    bench.crash()
+    bench.write(f"t-0/{MANIFEST}", pack_manifest(bench.manifest()._replace(recovery_point=recovery_point)))
+    bench.content(2)[SIZE - 1] ^= 1
+    assert bench.reopen().damaged == read
+
+
+def test_segment_that_the_manifest_does_not_list_is_read(caplog: pytest.LogCaptureFixture) -> None:
+    bench = stopped(2, 2, 2)
+    manifest = bench.manifest()
+    bench.write(f"t-0/{MANIFEST}", pack_manifest(manifest._replace(segments=manifest.segments[::2])))
+    bench.content(2)[SIZE - 1] ^= 1
+    assert bench.reopen().damaged
+    assert "is read from this segment on" not in caplog.text
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_changed_segment_is_worth_a_warning_only_after_a_clean_stop(
+    clean: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    bench = Bench()
+    bench.filled(2, 2)
+    bench.end(clean)
+    bench.files.remove(path(0, INDEX))
+    bench.reopen()
+    assert [each.levelname for each in caplog.records].count("WARNING") == clean
+
+
+@pytest.mark.parametrize(
+    ("first", "rewriting", "damaged"),
+    [(None, False, True), (None, True, True), (placed(0), False, True), (placed(0), True, False), (b"", True, True)],
+    ids=["next is lost", "next is lost, compacting", "short", "merged copy", "empty"],
+)
+def test_gap_in_kafkas_part_of_a_log_is_damage_if_the_manifest_had_no_gap_there(
+    first: bytes | None, rewriting: bool, damaged: bool
+) -> None:
+    bench = stopped(2, 2, 2)
+    as_kafkas(bench)
+    bench.reopen()
+    bench.crash()
+    bench.write(f"t-0/{MANIFEST}", pack_manifest(bench.manifest()._replace(rewriting=rewriting)))
+    bench.files.remove(path(2))
+    if first is not None:
+        bench.write(path(0), first)
+    assert bench.reopen().damaged == damaged
+    assert (bench.log().evidence.written_from, bench.log().evidence.epochs_from) == ((0, 6) if damaged else (6, 0))
+
+
+@pytest.mark.parametrize("crashed", [False, True])
+def test_time_index_continues_after_the_entry_of_a_clean_stop(crashed: bool) -> None:
+    bench = Bench()
+    bench.filled(3)
+    bench.restart(clean=True)
+    bench.filled(1)
+    if crashed:
+        bench.restart()
+    bench.stop()
+    assert [*TIME_ENTRY.iter_unpack(bench.content(0, TIME_INDEX))] == [(START_MS + 2, 2), (START_MS + 3, 3)]
+
+
+def test_restart_adds_no_recovery_cost() -> None:
+    bench = Bench(index_interval_bytes=0)
+    bench.filled(5)
+    log = bench.restart(clean=True)
+    assert (log.segments.active.batch_count, log.recovery_point.recovery_cost) == (5, 0)

@@ -29,6 +29,7 @@ from quorate.kafka.log.file_names import (
 )
 from quorate.kafka.log.integrity.checkpointer import checkpoint
 from quorate.kafka.log.manifest import unpack_evidence
+from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.settings import LogConfig
 
 EVIDENCE = f"t-0/{WRITTEN_EPOCH}"
@@ -472,3 +473,38 @@ def test_deleted_log_runs_no_task_and_calls_nobody() -> None:
     log.report(Damage(path(0), 0, 0, 1, "test"))
     bench.settle()
     assert (events, bench.bases()) == ([None], [0])
+
+
+def test_append_syncs_only_its_segment_once_the_other_files_are_durable() -> None:
+    bench = Bench(flush_messages=1)
+    bench.filled(1)
+    changes = bench.files.changes
+    bench.filled(1)
+    assert bench.files.changes - changes == 1, "one sync"
+
+
+@pytest.mark.parametrize("how", ["roll", "checkpoint", "stop", "flush"])
+def test_evidence_that_a_killed_process_left_unsynced_is_synced_with_its_batches(how: str) -> None:
+    bench = Bench()
+    bench.filled(2)
+    bench.crash()
+    evidence = bench.disk.read(EVIDENCE)
+    bench.write(EVIDENCE, b"")
+    bench.write(EVIDENCE, evidence)
+    log = bench.reopen()
+    assert bench.files.file(EVIDENCE).unsynced
+    if how == "roll":
+        log.roll(2)
+    else:
+        bench.begin({"checkpoint": checkpoint(log), "stop": log.close(), "flush": log.flush_all()}[how])
+    bench.settle()
+    assert not bench.files.file(EVIDENCE).unsynced
+
+
+def test_manifest_does_not_list_the_synced_prefix_of_a_deleted_segment() -> None:
+    bench = Bench(retention_ms=1)
+    log = bench.filled(3)
+    bench.run(checkpoint(log))
+    delete_old_segments(log, 2 * START_MS)
+    bench.until(lambda: bench.manifest().start_offset)
+    assert [each.base for each in bench.manifest().segments] == [3]

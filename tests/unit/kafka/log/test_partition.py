@@ -9,7 +9,8 @@ from tests.unit.kafka.log.log_bench import SIZE, Bench, append, error_of, marker
 
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.file_names import REJOINED
+from quorate.kafka.log.file_names import REJOINED, WRITTEN_EPOCH
+from quorate.kafka.log.manifest import pack_evidence
 from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
 from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -456,3 +457,27 @@ def test_log_may_start_later_only_if_its_oldest_segments_are_gone(
     if expected > 0:
         log.skip_missing_head(expected)
         assert (log.start_offset, log.high_watermark, log.damaged) == (expected, expected, False)
+
+
+@pytest.mark.parametrize(
+    ("stored", "written", "current", "offset"),
+    [
+        ([1, 3, 3], 3, 9, None),
+        ([1, 3, 5], 3, 9, 2),
+        ([1, 2, 2], 3, 9, 1),
+        ([1, 2, 2], 3, 2, None),
+        ([1, 2, 5], None, 9, None),
+        ([1, 2, 5], None, 4, 2),
+    ],
+)
+def test_recovered_epochs_must_agree_with_the_last_one_written(
+    stored: list[int], written: int | None, current: int, offset: int | None
+) -> None:
+    bench = Bench()
+    bench.filled(1)
+    bench.crash()
+    bench.write(path(0), b"".join(placed(*each) for each in enumerate(stored)))
+    bench.write(f"t-0/{WRITTEN_EPOCH}", b"" if written is None else pack_evidence(written, 1, 0))
+    log = bench.reopen()
+    log.check_epochs(current, replicated=True)
+    assert (log.health.damage and log.health.damage.offset) == offset

@@ -346,3 +346,15 @@ def test_records_of_unresolved_transactions_are_never_served_as_committed() -> N
     bench.filled(6).report_unresolved(2, 4)
     assert (committed(bench, 0), committed(bench, 4)) == ((2, []), (6, []))
     assert {error_of(partial(committed, bench, offset)) for offset in (2, 3)} == {ErrorCode.CORRUPT_MESSAGE}
+
+
+def test_index_entry_of_an_unconfirmed_batch_is_not_a_mismatch() -> None:
+    bench = indexed(2)
+    log = bench.log()
+    bench.disk.slowdown = 1000
+    append(log, 3)
+    log.volume.submit_appends()
+    bench.until(lambda: len(bench.content(0)) == 5 * SIZE)
+    bench.disk.slowdown = 1
+    log.segments.active.index_oldest(5)
+    assert (since(bench, 4), log.written_offset, log.segments.active.reindexed) == (NOTHING, 2, False)

@@ -245,6 +245,7 @@ def test_transaction_that_is_open_before_unreadable_batches_is_unresolved(fault:
         bench.files.remove(path(2, INDEX))
     log = bench.reopen()
     assert (log.end_offset, log.damaged, log.incomplete) == (6, True, False)
+    assert all(each.size == bench.disk.size(each.path) for each in log.segments.all)
     assert (log.health.unresolved and log.health.unresolved[2:4]) == ((1, 4) if transactional else None)
 
 
@@ -255,3 +256,20 @@ def test_damage_in_the_batches_that_restore_the_producers_is_reported() -> None:
     bench.files.remove(path(2, SNAPSHOT))
     bench.content(0)[-1] ^= 1
     assert bench.reopen().damaged
+
+
+def test_synced_segment_with_a_lowered_first_epoch_is_damaged_and_not_dropped() -> None:
+    bench = Bench()
+    bench.filled(2, 2, 2)
+    bench.stop()
+    bench.files.remove(path(0, INDEX))
+    bench.content(4)[15] = 0
+    log = bench.reopen()
+    assert (log.end_offset, log.repair_offset, log.incomplete) == (6, 4, False)
+
+
+def test_first_epoch_starts_with_the_log_even_if_that_starts_in_a_gap() -> None:
+    bench = Bench()
+    bench.log().append_as_follower(placed(3, 1) + placed(6, 2), 2)
+    bench.settle()
+    assert bench.restart().epochs.entries() == [(1, 0), (2, 6)]

@@ -70,6 +70,7 @@ CASES: dict[str, tuple[bytes, dict[str, object], Found]] = {
     "gap before a wrong magic": (placed(9) + changed(placed(2), 16, 1), {}, [9, (10, 20)]),
     "gap before a lower offset": (placed(9) + placed(0), {}, [9, (10, 20)]),
     "two corrupt batches": (changed(placed(1), 70, 0) + changed(placed(2), 70, 0) + placed(3), {}, [(1, 3), 3]),
+    "checksum, then magic": (changed(placed(1), 70, 0) + changed(placed(2), 16, 1) + placed(3), {}, [(1, 3), 3]),
     "batch in a value": (changed(containing(placed(5)), 30, 9) + placed(2), {}, [(1, 2), 2]),
     "partial header": (placed(1)[:20], {}, [(1, 20)]),
     "epochs": (placed(1, -1) + placed(2, 1) + placed(3, 2), {"epochs": EPOCHS}, [1, (2, 3), 3]),

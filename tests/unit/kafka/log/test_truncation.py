@@ -192,6 +192,7 @@ def test_no_durable_file_claims_records_at_the_time_of_their_truncation(claim: s
         assert offsets.get(("t", 0), 0) <= 2
     if claim == "recovery point":
         assert unpack_evidence(durable.read(f"t-0/{WRITTEN_EPOCH}")) == (-1, 4, 0), "the epoch 1 is gone"
+        assert unpack_offsets(durable.read(HIGH_WATERMARKS)) == {("t", 0): 2}
 
 
 @pytest.mark.parametrize("inside", [False, True])
@@ -259,3 +260,31 @@ def test_full_truncation_lowers_the_checkpoints_before_it_removes_a_file(claim: 
     durable = bench.files.durable()
     assert unpack_offsets(durable.read(CLEANED_OFFSETS)) == {}
     assert unpack_offsets(durable.read(HIGH_WATERMARKS)) == {("t", 0): 0}
+
+
+def test_truncation_that_removes_a_time_index_entry_of_the_prefix_gives_the_prefix_up() -> None:
+    bench = Bench()
+    bench.filled(3)
+    log = bench.restart(clean=True)
+    bench.filled(2).index_before(5)
+    bench.truncate(log, 4)
+    bench.settle()
+    assert bench.manifest().recovery_point == 0
+
+
+def test_truncation_of_recent_batches_rolls_the_producers_back() -> None:
+    log = Bench().log()
+    for _ in range(3):
+        produce(log)
+    log.truncate(1)
+    assert (log.truncating, log.producers.states[7].next_sequence) == (False, 1)
+
+
+def test_truncation_that_the_disk_refuses_fails_the_directory() -> None:
+    bench = Bench()
+    log = bench.filled(2)
+    bench.files.remove(path(0))
+    bench.files.make_folder(path(0))
+    log.truncate(1)
+    bench.settle()
+    assert len(bench.failures) == 1

@@ -20,6 +20,7 @@ from quorate.kafka.protocol.batches import (
     LOG_APPEND_TIME,
     TRANSACTIONAL,
     Record,
+    assemble,
     build,
     check_crc,
     read_batch,
@@ -269,3 +270,17 @@ def test_response_names_a_bounded_number_of_invalid_records() -> None:
     with pytest.raises(RecordValidationError, match="1000 record errors in total") as raised:
         stored(build([Record(None, None, START_MS)] * 1001), cleanup_policy="compact")
     assert [index for index, _ in raised.value.record_errors] == [*range(1000)]
+
+
+def test_batch_needs_a_record() -> None:
+    assert code(framed(b"", 0, START_MS)) == ErrorCode.INVALID_RECORD
+
+
+def test_overflowing_timestamp_that_is_out_of_range_is_reported_as_such() -> None:
+    assert code(framed(record(0, time=1000), 1, (1 << 63) - 1)) == ErrorCode.INVALID_TIMESTAMP
+
+
+def test_unknown_codec_is_rejected_even_if_the_header_is_trusted() -> None:
+    header = read_batch(build([Record(None, None, START_MS)]))
+    header.attributes = ZSTD + 1
+    assert code(assemble(header, b"x"), trust_header=True) == ErrorCode.UNKNOWN_SERVER_ERROR
