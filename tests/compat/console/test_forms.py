@@ -344,7 +344,9 @@ def test_a_preview_that_is_out_of_date_cannot_be_committed(user: Session) -> Non
     assert user.page.run("byId('plan') === null && byId('choice').checkValidity()")
 
 
-@pytest.mark.parametrize("service", EDITORS)
+@pytest.mark.parametrize(
+    "service", [pytest.param(name, marks=pytest.mark.soak if name == "kv" else ()) for name in EDITORS]
+)
 def test_create_edit_and_delete_check_the_version(user: Session, service: str) -> None:
     name = f"{'/' * (service == 'zookeeper')}{service}-app/a b?#%2F"
     user.open(f"{service}/create")
@@ -388,12 +390,12 @@ def test_another_value_with_the_same_revision_is_a_conflict(user: Session) -> No
 @pytest.mark.parametrize(
     "value",
     [
-        b"\n\nleading and trailing \n",
+        pytest.param(b"\n\nleading and trailing \n", marks=pytest.mark.soak),
         b"\r\nwindows\r\n",
-        b"mixed\r\nends\n\r",
+        pytest.param(b"mixed\r\nends\n\r", marks=pytest.mark.soak),
         bytes(range(256)),
         "\ufeff</textarea>&amp;\u202e\x85\u2028 😀".encode(),
-        b"longer than a view shows\n" * 4000,
+        pytest.param(b"longer than a view shows\n" * 4000, marks=pytest.mark.soak),
     ],
     ids=["lf", "crlf", "mixed", "binary", "markup", "long"],
 )

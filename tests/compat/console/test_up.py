@@ -24,6 +24,11 @@ from quorate.transactions.gtid import new
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
 PHONE, DESKTOP = 360, 1280
+IN_CI = (
+    *("overview", "faults", "hostile-records", "hostile-group", "hostile-znode", "service", "master", "keys"),
+    *("reset", "delete"),
+)
+"""The pages that CI also opens in the browser: each service's most hostile data, and two forms."""
 
 
 class Running(NamedTuple):
@@ -79,8 +84,15 @@ def test_an_idle_console_exits(cluster: Running) -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page: Page, name: str) -> None:
+def test_every_view_is_served_and_small(cluster: Running, name: str) -> None:
     assert len(shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)) < 200_000
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.soak) for name in PAGES]
+)
+def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page: Page, name: str) -> None:
+    shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)
     page.open(cluster.console + PAGES[name])
     page.run("for (const one of document.querySelectorAll('details')) one.open = true")
     assert page.run("document.querySelector('i')") is None, "stored markup must be escaped"

@@ -79,7 +79,7 @@ def brokers() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize("mode", ["acks=all", "acks=1"])
+@pytest.mark.parametrize("mode", ["acks=all", pytest.param("acks=1", marks=pytest.mark.soak)])
 def test_a_partitioned_kafka_leader(brokers: Cluster, mode: str) -> None:
     kafka, safe = brokers.kafka, mode == "acks=all"
     with writing(brokers, "kafka", mode) as card:
@@ -116,7 +116,7 @@ def has_failed_over(sentinels: SentinelService, old: Member) -> bool:
     return False
 
 
-@pytest.mark.parametrize("mode", ["WAIT", "plain writes"])
+@pytest.mark.parametrize("mode", [pytest.param("WAIT", marks=pytest.mark.soak), "plain writes"])
 def test_a_redis_master_dies_with_writes_that_were_read_back(mode: str) -> None:
     safe = mode == "WAIT"
     # A failover by a stall of this machine could lose even a confirmed write, so the test requests the failover.

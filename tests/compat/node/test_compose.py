@@ -15,11 +15,14 @@ from tests.support.containers import TIMEOUT_S, Container, compose_up
 from tests.support.processes import ROOT
 
 FILES = [*sorted((ROOT / "deploy" / "compose").glob("*.yml")), *sorted(Path(__file__).with_name("compose").iterdir())]
+IN_SOAK = ("kafka-apache", "kafka-bitnami", "kafka-confluent", "zookeeper", "zookeeper-confluent")
+"""In CI, the sample covers these vendors' variables, and other files cover the replacement of a container."""
 
 
 def files_of(service: str) -> pytest.MarkDecorator:
     files = [file for file in FILES if file.name.startswith(service)]
-    return pytest.mark.parametrize("file", files, ids=[file.stem for file in files])
+    cases = [pytest.param(file, id=file.stem, marks=pytest.mark.soak if file.stem in IN_SOAK else ()) for file in files]
+    return pytest.mark.parametrize("file", cases)
 
 
 def fail_over(containers: list[Container]) -> list[Container]:

@@ -104,7 +104,8 @@ def test_without_a_compiler_the_sources_run(installed: Installation) -> None:
     assert installed.run("quorate", "--version").endswith(" (interpreted build)\n")
 
 
-@pytest.mark.parametrize("name", ["zab", pytest.param("kafka", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("name", ["zab", "kafka"])
 def test_a_demo_needs_no_other_package(installed: Installation, name: str) -> None:
     assert "✓" in installed.run("quorate", "demo", name, "--lang", "zh")
 
