@@ -310,9 +310,10 @@ def test_moved_log_keeps_its_offsets_and_its_old_place_is_remembered_until_the_m
     assert (source.missing, broker.folders(0)) == ({}, ["t-0-delete"])
 
 
-@pytest.mark.parametrize("steps", range(0, 40, 8))
-def test_writes_during_a_move_are_durable_in_the_copy_before_the_source_is_deleted(steps: int) -> None:
+@pytest.mark.parametrize(("steps", "slowdown"), [(0, 1), (8, 1), (16, 1), (0, 10), (0, 30), (8, 50)])
+def test_writes_during_a_move_are_durable_in_the_copy_before_the_source_is_deleted(steps: int, slowdown: int) -> None:
     broker = leading("a")
+    broker.disks[0].slowdown = slowdown
     begin(broker)
     writes: list[list[int | str]] = []
     for _ in range(steps):
