@@ -26,8 +26,17 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_version_bo
 
 from quorate.zookeeper.protocol.constants import Op
 
-BEYOND_MEMORY = 250
-"""The number of nodes to write to exceed the 500 transactions that a leader keeps in memory."""
+BEYOND_MEMORY = 600
+"""More than the 500 transactions that a leader keeps in memory."""
+
+
+def write_history(leader: Member, transactions: int) -> None:
+    """Write a long history on few nodes, because each comparison reads all nodes of all members."""
+    write(leader, "/before")
+    with RawClient(leader.host, leader.client_port) as client:
+        xids = [client.send(Op.SET_DATA, set_body("/before", b"%d" % number)) for number in range(transactions)]
+        assert [frame.err for frame in client.read_until(xids[-1])] == [0] * transactions
+        call(client, Op.CLOSE_SESSION, b"")
 
 
 def rejoin_with_uncommitted_tail(ensemble: Ensemble, member: Member, path: str) -> None:
@@ -40,14 +49,14 @@ def rejoin_with_uncommitted_tail(ensemble: Ensemble, member: Member, path: str) 
     start(member)
 
 
-@pytest.mark.parametrize("apache", [THEIRS, THEIRS_3_8])
+@pytest.mark.parametrize("apache", [THEIRS, pytest.param(THEIRS_3_8, marks=pytest.mark.soak)])
 def test_quorate_follows_apache(tmp_path: Path, apache: str) -> None:
     """Sid 1 never wins against an equal history, so Apache leads."""
     with mixed(tmp_path, OURS, apache, apache) as ensemble:
         ours, *theirs = ensemble.members
         start(*theirs)
         leader = ensemble.leader()
-        write(leader, "/before", BEYOND_MEMORY)
+        write_history(leader, BEYOND_MEMORY)
 
         start(ours)
         assert ours.mode == "follower"
@@ -82,14 +91,14 @@ def test_quorate_follows_apache(tmp_path: Path, apache: str) -> None:
         start(other)
 
 
-@pytest.mark.parametrize("apache", [THEIRS, THEIRS_3_8])
+@pytest.mark.parametrize("apache", [pytest.param(THEIRS, marks=pytest.mark.soak), THEIRS_3_8])
 def test_quorate_leads_apache(tmp_path: Path, apache: str) -> None:
     """The Quorate members, sids 2 and 3, win against an equal history."""
     with mixed(tmp_path, apache, OURS, OURS) as ensemble:
         theirs, *ours = ensemble.members
         start(*ours)
         leader = ensemble.leader()
-        write(leader, "/before", BEYOND_MEMORY * 2)
+        write_history(leader, BEYOND_MEMORY * 2)
 
         start(theirs)
         assert theirs.mode == "follower"
@@ -126,6 +135,7 @@ def test_quorate_leads_apache(tmp_path: Path, apache: str) -> None:
         start(other)
 
 
+@pytest.mark.soak
 def test_leadership_moves_between_kinds(tmp_path: Path) -> None:
     """Kill the leader repeatedly. Each time another member wins, and the killed member rejoins as a follower."""
     with mixed(tmp_path, THEIRS, OURS, THEIRS) as ensemble:
@@ -178,6 +188,7 @@ def test_sessions_move_between_kinds(tmp_path: Path) -> None:
         watcher.close()
 
 
+@pytest.mark.soak
 def test_observers_of_both_kinds(tmp_path: Path) -> None:
     with mixed(tmp_path, THEIRS_3_8, OURS, THEIRS, OURS, THEIRS_3_8, observers=(4, 5)) as ensemble:
         voters, (our_observer, their_observer) = ensemble.members[:3], ensemble.members[3:]
@@ -204,12 +215,15 @@ def test_observers_of_both_kinds(tmp_path: Path) -> None:
         start(voters[2])
 
 
-def test_members_are_replaced_one_by_one(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "kinds", [[OURS], pytest.param([OURS, THEIRS], marks=pytest.mark.soak)], ids=["to Quorate", "and back"]
+)
+def test_members_are_replaced_one_by_one(tmp_path: Path, kinds: list[str]) -> None:
     """An Apache ensemble is migrated to Quorate and back, on the same data directories and without downtime."""
     with mixed(tmp_path, THEIRS_3_8, THEIRS_3_8, THEIRS_3_8) as ensemble:
         ensemble.start()
         write(ensemble.leader(), "/theirs")
-        for kind in (OURS, THEIRS):
+        for kind in kinds:
             for member in ensemble.members:
                 ensemble.wait_converged()
                 member.stop()
