@@ -186,7 +186,6 @@ class LogDirectory:
         try:
             yield from self._load()
         except StorageError as error:
-            self._opening = None
             done(error)
             return
         self._opened = True

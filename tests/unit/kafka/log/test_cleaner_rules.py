@@ -162,7 +162,7 @@ def test_unreadable_segment_is_not_compacted(fault: str) -> None:
     before = bytes(bench.content(0))
     assert not clean(bench)
     assert (bench.log().damaged, bench.log().uncleanable) == (fault != "malformed", fault == "malformed")
-    assert (bench.content(0), bench.failures) == (before, [])
+    assert (bytes(bench.content(0)), bench.failures) == (before, [])
 
 
 # ---- what it writes

@@ -224,17 +224,17 @@ def test_checkpointed_start_offset_explains_a_missing_first_segment() -> None:
     assert (log.start_offset, log.damaged, bench.bases()) == (2, False, [2, 4])
 
 
-@pytest.mark.parametrize("clean", [False, True])
-def test_gaps_that_kafkas_cleaner_left_are_skipped(clean: bool) -> None:
+@pytest.mark.parametrize(("clean", "left"), [(False, [4]), (True, [4]), (True, [])])
+def test_gaps_that_kafkas_cleaner_left_are_skipped(clean: bool, left: list[int]) -> None:
     bench = stopped(2, 2, 2, 2)
     as_kafkas(bench)
     bench.files.remove(path(2))
-    bench.cut(4, SIZE)
+    bench.cut(4, len(left) * SIZE)
     bench.reopen()
     bench.end(clean)
     bench.files.remove(path(0, INDEX))
     assert not bench.reopen().damaged
-    assert bench.offsets() == [0, 1, 4, 6, 7]
+    assert bench.offsets() == [0, 1, *left, 6, 7]
 
 
 @pytest.mark.parametrize(

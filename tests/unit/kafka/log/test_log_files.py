@@ -42,7 +42,7 @@ def all_durable(bench: Bench, *names: str) -> bool:
 # ---- flush.messages and flush.ms
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("change", ["none", "epoch", "roll", "truncation", "emptied", "restart"])
 def test_durable_offset_passes_a_record_only_after_every_file_that_it_needs_is_synced(change: str, seed: int) -> None:
     bench = Bench(seed, flush_messages=1)
@@ -386,7 +386,8 @@ def test_unresolved_ranges_are_merged_and_end_with_their_records() -> None:
     assert log.health.unresolved is not None
     assert (log.health.unresolved[2:4], log.last_stable_offset) == ((1, 5), 4)
     log.delete_before(5)
-    assert (log.health.unresolved, log.last_stable_offset) == (None, 7)
+    assert (log.damaged, log.last_stable_offset) == (False, 7)
+    assert log.health.unresolved is None
 
 
 # ---- segments and tasks

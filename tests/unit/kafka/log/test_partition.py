@@ -146,7 +146,7 @@ def sent(value: bytes = b"v", time: int = START_MS) -> bytes:
 def confirmed(bench: Bench, data: bytes, known: LogAppendInfo) -> ErrorCode | None:
     result = bench.wait(partial(bench.log().confirm_duplicate, data, known))
     assert result is known or isinstance(result, KafkaError)
-    return None if result is known else result.code
+    return result.code if isinstance(result, KafkaError) else None
 
 
 @pytest.mark.parametrize("stored", ["cached", "file", "emptied", "compacted", "deleted"])

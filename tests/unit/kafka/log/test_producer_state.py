@@ -329,7 +329,7 @@ def test_producer_expires_only_when_idle_and_outside_a_transaction() -> None:
     assert (len(states.states), states.forgotten) == (3, False)
     states.add(3, 0, 1, 4, 4, 1000, False)
     states.expire([1, 2, 3], 100, 100)
-    assert (states.states.keys(), states.forgotten) == ({2, 3}, True)
+    assert (set(states.states), states.forgotten) == ({2, 3}, True)
 
 
 def test_open_transaction_survives_a_restart_however_old_it_is() -> None:
@@ -349,7 +349,7 @@ def test_snapshot_keeps_markers_the_order_of_transactions_and_whether_producers_
         states.add(producer, 0, offset, offset, offset, 1000, offset > 1)
     restored = unpack_producers(states.pack(), 1000)
     assert restored is not None
-    assert (restored.forgotten, restored.first_open(9), restored.states.keys()) == (forgotten, 2, {1, 2, 3})
+    assert (restored.forgotten, restored.first_open(9), set(restored.states)) == (forgotten, 2, {1, 2, 3})
     assert restored.states[3]._replace(packed_batches=b"") == ProducerStateEntry(b"", 2, 0, -1, 2000, 3)
     assert struct.unpack_from(">10xi", states.pack(), 10 + 46 * forgotten) == (-1,), "Kafka's NO_SEQUENCE"
 

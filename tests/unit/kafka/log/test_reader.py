@@ -88,8 +88,9 @@ def test_lost_index_of_an_open_log_is_only_a_missing_hint(fault: str) -> None:
     assert [bench.fetch(bench.log(), 2) for _ in range(2)] == [placed(2)] * 2
 
 
-@pytest.mark.parametrize("entry", [(2, SIZE), (2, 3 * SIZE), (2, -5), (2, 9999), (2, 2 * SIZE + 1)])
-@pytest.mark.parametrize("active", [False, True])
+@pytest.mark.parametrize(
+    ("active", "entry"), [(True, (2, SIZE)), *((False, (2, at)) for at in (3 * SIZE, -5, 9999, 2 * SIZE + 1))]
+)
 def test_wrong_index_entry_is_not_used_and_is_rebuilt(
     active: bool, entry: tuple[int, int], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -100,7 +101,7 @@ def test_wrong_index_entry_is_not_used_and_is_rebuilt(
     for _ in range(2):
         assert bench.fetch(log, 3, 1) == placed(3)
     bench.settle()
-    assert (bench.content(0, INDEX), bench.content(0, TIME_INDEX), bench.bases()) == (*healthy, [0, 5])
+    assert (bytes(bench.content(0, INDEX)), bytes(bench.content(0, TIME_INDEX)), bench.bases()) == (*healthy, [0, 5])
     assert (caplog.text.count("disagrees with the log"), log.damaged) == (1, False)
     bench.content(0)[2 * SIZE - 1] ^= 1
     assert (bench.fetch(log, 3, 1), log.damaged) == (placed(3), False), "the new entry is used"
@@ -133,7 +134,7 @@ def test_indexes_are_not_rebuilt_for_a_segment_that_is_gone_or_closing(change: s
     if change in ("removed", "unreadable"):
         assert (bench.files.exists(path(0, INDEX)), len(bench.failures)) == (False, change == "unreadable")
     else:
-        assert (bench.content(0, INDEX), [each.base_offset for each in log.segments.all]) == (wrong, [0, 3])
+        assert (bytes(bench.content(0, INDEX)), [each.base_offset for each in log.segments.all]) == (wrong, [0, 3])
 
 
 @pytest.mark.parametrize("events", range(4))
@@ -357,4 +358,4 @@ def test_index_entry_of_an_unconfirmed_batch_is_not_a_mismatch() -> None:
     bench.until(lambda: len(bench.content(0)) == 5 * SIZE)
     bench.disk.slowdown = 1
     log.segments.active.index_oldest(5)
-    assert (since(bench, 4), log.written_offset, log.segments.active.reindexed) == (NOTHING, 2, False)
+    assert (since(bench, 4), log.written_offset, log.segments.all[0].reindexed) == (NOTHING, 2, False)

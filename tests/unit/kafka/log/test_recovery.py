@@ -124,7 +124,7 @@ BLANK = LARGE[: 512 - SIZE] + bytes(512) + LARGE[1024 - SIZE :]
 def test_invalid_tail_is_set_aside_unless_it_is_only_an_interrupted_write(tail: bytes, kept: bool) -> None:
     bench = killed({0: placed(0) + tail})
     log = bench.reopen()
-    assert (log.end_offset, log.segments.size, bench.content(0)) == (1, SIZE, placed(0))
+    assert (log.end_offset, log.segments.size, bytes(bench.content(0))) == (1, SIZE, placed(0))
     assert (log.health.damage, log.incomplete, set_aside(bench)) == (None, kept, [tail] * kept)
     assert not any(file.unsynced for name, file in bench.files.files.items() if name.endswith(".damaged"))
 
@@ -135,7 +135,7 @@ def test_invalid_batch_before_a_valid_one_is_damage_and_stays(ending: bytes) -> 
     bench = killed({0: content})
     log = bench.reopen()
     assert log.health.damage is not None
-    assert (log.health.damage[1:4], log.end_offset, log.incomplete, bench.content(0)) == (
+    assert (log.health.damage[1:4], log.end_offset, log.incomplete, bytes(bench.content(0))) == (
         (SIZE, 1, 2),
         3,
         False,

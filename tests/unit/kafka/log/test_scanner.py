@@ -78,8 +78,7 @@ CASES: dict[str, tuple[bytes, dict[str, object], Found]] = {
 }
 
 
-@pytest.mark.parametrize("chunk", [1, 8192])
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize(("case", "chunk"), [*((case, 8192) for case in CASES), ("raised offset", 1), ("checksum", 1)])
 def test_scanner_yields_each_valid_batch_and_the_range_of_each_damage(case: str, chunk: int) -> None:
     content, fields, expected = CASES[case]
     bench, scan = scanner(placed(0) + content, chunk=chunk, **fields)

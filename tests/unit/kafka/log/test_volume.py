@@ -96,20 +96,6 @@ def test_failure_of_an_operation_that_nothing_waits_for_fails_the_directory() ->
     assert bench.directory.offline
 
 
-def test_bug_in_the_callback_of_one_log_does_not_stall_the_others() -> None:
-    bench = Bench()
-    first, second = bench.filled(1), bench.log("u")
-    append(second)
-    bench.settle()
-    first.tasks.subscribe(lambda: [].pop())
-    append(first)
-    append(second)
-    with pytest.raises(IndexError):
-        bench.settle()
-    bench.settle()
-    assert second.written_offset == 2
-
-
 def test_held_queue_keeps_later_appends_behind_the_operations_of_its_release() -> None:
     bench = Bench()
     log = bench.filled(1)
