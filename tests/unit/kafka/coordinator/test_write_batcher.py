@@ -3,9 +3,10 @@
 from collections.abc import Iterable
 from functools import partial
 
+import pytest
 from tests.support.kafka_nodes import Nodes
 
-from quorate.consensus.batching import HELD_MAX
+from quorate.consensus.batching import HELD_MAX, LINGER_MIN
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 
 
@@ -78,3 +79,17 @@ def test_stopped_batcher_drops_its_writes() -> None:
     bench.submit(range(7, 20))
     bench.nodes.advance(0.1)
     assert bench.ran == [*range(6)]
+
+
+@pytest.mark.parametrize("reports", [False, True])
+def test_round_ends_at_once_only_if_none_of_its_writes_reports_a_result(reports: bool) -> None:
+    bench = Bench()
+
+    def turn() -> None:
+        for client in range(6):
+            bench.batcher.submit(client, partial(bench.ran.append, client), reports=reports and client == 0)
+
+    bench.env.call_at(bench.env.now(), turn)
+    bench.nodes.advance(2 * LINGER_MIN / 1e9)
+    bench.submit([6])
+    assert (6 in bench.ran) != reports

@@ -10,7 +10,7 @@ from tests.unit.kafka.coordinator.group.test_consumer_group import SESSION, Benc
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
-from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
 from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
 from quorate.kafka.coordinator.group.consumer.topics import MemberAcls
 from quorate.kafka.metadata.image import MetadataDelta
@@ -436,3 +436,73 @@ def test_acls_of_a_member_that_is_gone_are_not_assumed_for_others(stored: bool) 
         bench.group.heartbeat(0, bench.request("a", 0, regex="t", acls=acls("")), bench.topics, SESSION, 3, 0)
         bench.wait(SESSION)
     assert bench.beat("b", topics=(), regex="t").assigned == ALL
+
+
+@pytest.mark.parametrize("change", ["acls", "deletion", "snapshot"])
+def test_settled_member_loses_a_topic_that_disappears(change: str) -> None:
+    bench, acls = with_acls()
+    own = acls("u")
+    for epoch in (0, 2):
+        bench.beat("a", epoch, topics=(), regex="u", acls=own)
+    delta = MetadataDelta()
+    if change == "acls":
+        authorizer: Any = own.authorizer
+        authorizer.authorize = lambda *arguments: False
+        delta.acls = True
+    else:
+        topic = bench.image.topic_ids.pop(bench.image.topics.pop("u").id)
+        delta.is_snapshot = change == "snapshot"
+        delta.deleted = {} if delta.is_snapshot else {topic.id: topic}
+        del bench.image.topics["t"]
+    bench.topics.metadata_changed(delta)
+    member = bench.beat("a", 2, acls=own)
+    assert (member.assigned, len(member.revoking)) == (frozenset(), 1)
+
+
+def test_first_vote_for_an_assignor_counts_for_the_assignment_that_it_causes() -> None:
+    bench = Members()
+    bench.beat("b")
+    bench.beat("a", assignor="range")
+    assert bench.group.targets == {"a": partitions(0, 1), "b": partitions(2)}
+
+
+def test_previous_epoch_stays_while_a_member_waits_for_its_partitions() -> None:
+    bench = Members()
+    bench.beat("b", topics=())
+    bench.beat("a")
+    for epoch in (2, 4, 2):
+        assert bench.beat("b", epoch, topics=("t",), owned=frozenset()).epoch == 4
+
+
+def test_classic_member_is_asked_to_rejoin_until_it_has_revoked_an_unsubscribed_topic() -> None:
+    bench = Members(interval=60_000)
+    bench.beat("a", classic=CLASSIC)
+    assert bench.beat("a", 1, classic=CLASSIC, topics=(), owned=ALL).epoch == bench.group.assignment_epoch
+    assert bench.classic_heartbeat("a") == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_slow_write_does_not_renew_a_session() -> None:
+    bench = Members()
+    changes, _ = bench.group.heartbeat(0, bench.request("a", 0, classic=CLASSIC), bench.topics, SESSION, 3, 0)
+    bench.wait(4_000)
+    bench.apply(changes)
+    bench.wait(CLASSIC.session_timeout - 4_000)
+    assert not bench.group.members
+
+
+def test_static_member_keeps_its_instance_id_and_partitions_while_its_old_records_are_removed() -> None:
+    """A log may have the records of the new member before the tombstones of the old one."""
+    bench = Members()
+    old = bench.beat("a", instance_id="i")
+    for members in ({"b": old.replace(id="b")}, {"a": None}):
+        changes = GroupChanges()
+        changes.members.update(members)
+        bench.group.apply(0, changes)
+    assert bench.group.static == {"i": "b"}
+    assert bench.beat("c").assigned == frozenset()
+
+
+def test_acls_limit_only_a_regex() -> None:
+    bench, acls = with_acls()
+    bench.beat("a", acls=acls(""))
+    assert bench.topics.names(bench.beat("b", topics=(), regex="u").assigned) == {"u": [0]}

@@ -303,3 +303,18 @@ def test_upgrade_keeps_the_assignment_as_the_target() -> None:
         (member,) = bench.consumers()["members"]
     assert member["target_assignment"] == member["assignment"]
     assert assigned(member) == [0, 1]
+
+
+def test_groups_are_listed_by_state() -> None:
+    bench = GroupBench()
+    bench.ask(commit(group_id="empty"))
+    bench.ask(beat("a"))
+    rows = bench.ask(Call(Api.LIST_GROUPS, 5, {"states_filter": [" stable"]}))["groups"]
+    assert [row["group_id"] for row in rows] == ["g"]
+
+
+def test_heartbeat_that_changes_nothing_does_not_wait_for_the_replicas() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.ask(beat("a"))
+    with bench.stalled():
+        assert error(bench.begin(beat("a", 2))()) == 0

@@ -252,3 +252,12 @@ def test_barrier_confirms_only_the_reads_before_it_and_pauses_before_the_next() 
     assert (results, len(bench.stored(STATE_TOPIC))) == ([0], 1)
     bench.advance(0.1)
     assert (results, len(bench.stored(STATE_TOPIC))) == ([0] * 3, 2)
+
+
+def test_each_request_that_has_waited_runs_even_if_the_write_before_it_is_refused() -> None:
+    bench = TransactionBench("t")
+    with bench.stalled():
+        bench.load(PREPARE_COMMIT)
+        bench.configure(STATE_TOPIC, "max.message.bytes", 20)
+        replies = [bench.begin(add(number)) for number in (0, 1)]
+    assert [error(reply()) for reply in replies] == [ErrorCode.UNKNOWN_SERVER_ERROR] * 2

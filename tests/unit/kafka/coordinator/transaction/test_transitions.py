@@ -237,3 +237,15 @@ def test_repeated_commit_at_the_last_epoch_stays_a_commit() -> None:
     ended = transitions.end(state(COMPLETE_COMMIT, EPOCH_MAX, version=2), 50, 7, EPOCH_MAX - 1, True, 2, 99)
     assert ended is not None
     assert (ended.status, ended.next_producer_id) == (PREPARE_COMMIT, 99)
+
+
+def test_only_the_previous_producer_id_may_repeat_the_request_of_its_last_epoch() -> None:
+    ongoing = state(ONGOING, 0, previous_producer_id=5)
+    transitions.check_owner(ongoing, 5, EPOCH_MAX - 1)
+    assert error_code(transitions.check_owner, ongoing, 6, EPOCH_MAX - 1) == ErrorCode.PRODUCER_FENCED
+
+
+def test_producer_keeps_its_id_while_it_has_epochs_left() -> None:
+    ended = transitions.end(state(ONGOING, version=2), 50, 7, 3, True, 2, 99)
+    assert ended is not None
+    assert transitions.complete(ended, 60)[:2] == (7, 4)
