@@ -6,7 +6,7 @@
 # make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
-# make mutants     delete statements and conditions of the safety code, and list those that no test misses (ARGS=--help)
+# make mutants     delete statements and conditions of the safety code, and list those that no test notices (ARGS=--help)
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
@@ -29,6 +29,8 @@ TESTS := tests/integration tests/simulation tests/unit
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
 	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
+# CI runs the fast ones, and those of the compiled disk code. `make soak` runs all.
+COMPILED_SLICE := not slow or test_log_recovery or test_deletions
 RECORDED_TESTS := tests/compat tests/integration
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
@@ -38,6 +40,7 @@ CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
 TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
+TRANSACTION_MATRICES := $(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
@@ -85,7 +88,8 @@ test-slow:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" $(TESTS))
 
 test-compiled:
-	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" $(or $(ARGS),$(COMPILED_TESTS))
+	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" \
+		$(or $(ARGS),-k "$(COMPILED_SLICE)" $(COMPILED_TESTS))
 
 test-compat:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" tests/compat tests/integration)
@@ -100,7 +104,7 @@ test-all: test test-slow test-compiled test-compat test-faults test-mutation
 
 soak:
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)
-	$(if $(ARGS),,$(MAKE) test-originals test-databases)
+	$(if $(ARGS),,$(MAKE) test-originals test-compiled test-databases COMPILED_SLICE=)
 
 record:
 	@$(PYTEST) $(SHORT) $(BY_FILE) --originals=record -m "recorded and not soak" $(or $(ARGS),$(RECORDED_TESTS))
@@ -114,6 +118,7 @@ mutants:
 test-databases:
 	for servers in $(DATABASES); do \
 		QUORATE_TEST_DATABASES=$$servers $(PYTEST) $(BY_FILE) $(or $(ARGS),$(TRANSACTIONS)) || exit; \
+		$(if $(ARGS),,QUORATE_TEST_DATABASES=$$servers $(PYTEST) $(BY_FILE) -m soak $(TRANSACTION_MATRICES) || exit;) \
 	done
 
 coverage:

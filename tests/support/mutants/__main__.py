@@ -1,4 +1,4 @@
-"""Delete statements and conditions of the code that keeps a safety promise, and list those that no test misses.
+"""Delete statements and conditions of the code that keeps a safety promise, and list those that no test notices.
 
 The tests run once to show which of them reach each mutant. Each mutant then runs against those tests, the cheapest
 first. All of this uses an instrumented copy of the package. docs/verification/mutation-testing.md has the method.
