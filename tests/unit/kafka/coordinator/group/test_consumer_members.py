@@ -259,6 +259,19 @@ def test_topic_that_arrives_with_a_snapshot_is_assigned() -> None:
     assert bench.topics.names(bench.beat("a", 2).assigned) == {"u": [0]}
 
 
+def test_each_join_of_a_classic_member_restarts_its_rebalance_timeout() -> None:
+    """A cooperative rebalance has two rounds, and each may take that long."""
+    bench = Members()
+    bench.beat("a", classic=CLASSIC)
+    bench.beat("b")
+    for _ in range(2):
+        for _ in range(4):
+            assert bench.classic_heartbeat("a") == ErrorCode.REBALANCE_IN_PROGRESS
+            bench.wait(1_000)
+        assert "a" in bench.group.members
+        bench.beat("a", 1, classic=CLASSIC, owned=ALL)
+
+
 def test_classic_member_has_no_rebalance_timeout_if_its_revocation_was_not_stored() -> None:
     bench = Members(interval=60_000)
     bench.beat("a", classic=CLASSIC)

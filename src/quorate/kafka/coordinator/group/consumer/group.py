@@ -195,6 +195,8 @@ class ConsumerGroup:
         )
         if not member.same(self.members.get(member.id), SUBSCRIPTION + ASSIGNMENT):
             changes.members[member.id] = member
+        if member.classic is not None:
+            self._revocations.pop(member.id, None)  # Each round of a cooperative rebalance has its own timeout.
         self._renew_timers(now, member, session)
         return changes, member
 
