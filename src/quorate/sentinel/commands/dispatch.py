@@ -48,8 +48,8 @@ def run(client: Client, request: list[bytes]) -> CommandResult:
     if not client.authenticated and not server.users.open and "no_auth" not in command.flags:
         return ReplyError("NOAUTH Authentication required.")
     client.last_command = command.name
-    user = server.users.by_name.get(client.username)
-    denial = None if user is None or "no_auth" in command.flags else user.denial(command, arguments)
+    user = server.users.by_name[client.username]  # The deletion of a user ends its connections.
+    denial = None if "no_auth" in command.flags else user.denial(command, arguments)
     if denial is not None:
         server.users.log_denial(*denial, client.username, client_line(client), server.env.now())
         if denial[0] == "channel":
