@@ -17,10 +17,12 @@ def clamp(value):
         return 6
     if value == 7:
         return 8
+    if value == 3:
+        return 4
     return value
 """
 TESTS = """
-import subprocess, sys
+import subprocess, sys, time
 from quorate.example import clamp
 
 state = []
@@ -37,6 +39,15 @@ def test_without_an_assertion():
 def test_that_fails_alone():
     clamp(5)
     assert state
+
+def test_that_fails_after_the_next_one():
+    time.sleep(0.2)
+    clamp(7)
+    assert None not in state
+
+def test_that_breaks_the_previous_one():
+    clamp(7)
+    state.append(None)
 """
 
 
@@ -58,12 +69,14 @@ def test_each_mutant_runs_against_the_tests_that_reach_it(tmp_path: Path) -> Non
     )
     output = tmp_path / "build" / "mutants"
     assert [line.split("\t")[2] for line in sorted((output / "results.txt").read_text().splitlines())] == [
+        "not reached",
         "killed by test_example.py::test_in_this_process",
         "killed by test_example.py::test_in_another_process",
-        "survived 0 of the 1 tests that reach it",
-        "not reached",
+        "survived 1 of the 1 tests that reach it",
+        "survived 2 of the 2 tests that reach it",
     ]
     assert (output / "survivors.txt").read_text().splitlines() == [
         "src/quorate/example.py:7 clamp: replace `value == 5` by False",
         "src/quorate/example.py:9 clamp: replace `value == 7` by False",
+        "src/quorate/example.py:11 clamp: replace `value == 3` by False",
     ]

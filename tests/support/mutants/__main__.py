@@ -56,6 +56,10 @@ def _arguments() -> argparse.Namespace:
     for path in arguments.paths:
         if not path.exists() or not path.is_relative_to("src/quorate"):
             parser.error(f"{path} is not a file or folder in src/quorate")
+    if arguments.jobs < 1 or arguments.budget <= 0 or (arguments.sample or 0) < 0:
+        parser.error("--jobs and --budget must be positive, and --sample must not be negative")
+    if arguments.only and not arguments.only.exists():
+        parser.error(f"--only: {arguments.only} does not exist")
     if arguments.keep_trace and not (arguments.output / trace.TESTS_FILE).exists():
         parser.error(f"--keep-trace: {arguments.output} has no trace")
     return arguments

@@ -15,7 +15,10 @@ Kind = Literal["condition", "statement", "definition"]
 KINDS: tuple[Kind, ...] = ("condition", "statement", "definition")
 
 SWITCH_MODULE = "_mutant_switch"
-_IMPORT = f"from {SWITCH_MODULE} import STATES as _STATES, condition as _condition, is_deleted as _is_deleted"
+_IMPORT = (
+    f"from {SWITCH_MODULE} import "
+    "STATES as _mutant_states, condition as _mutant_condition, is_deleted as _mutant_is_deleted"
+)
 _LOG_CALL = re.compile(r"(\w+\.)*_?(log|logger|LOG)\.(debug|info|warning|error|exception|critical)\(")
 _JUMPS = (ast.Return, ast.Raise, ast.Continue, ast.Break)
 _ASSIGNMENTS = (ast.Assign, ast.AnnAssign)
@@ -161,7 +164,7 @@ class _Instrumenter(ast.NodeTransformer):
         if node in self._guarded:
             return node
         number = self._add(kind, node.lineno, f"delete `{text}`")
-        return ast.If(_expression(f"not (_STATES[{number}] and _is_deleted({number}))"), [node], [])
+        return ast.If(_expression(f"not (_mutant_states[{number}] and _mutant_is_deleted({number}))"), [node], [])
 
     def _operands(self, node: ast.BoolOp) -> ast.expr:
         """Delete each operand of ``and`` or ``or``, by replacing it with the constant that has no effect."""
@@ -174,8 +177,8 @@ class _Instrumenter(ast.NodeTransformer):
         node = self._value(node)
         for replacement in replacements:
             number = self._add("condition", line, f"replace `{text}` by {replacement}")
-            call = ast.Call(ast.Name("_condition"), [ast.Constant(number), node, ast.Constant(replacement)], [])
-            node = ast.IfExp(_expression(f"_STATES[{number}]"), call, node)
+            call = ast.Call(ast.Name("_mutant_condition"), [ast.Constant(number), node, ast.Constant(replacement)], [])
+            node = ast.IfExp(_expression(f"_mutant_states[{number}]"), call, node)
         return node
 
 

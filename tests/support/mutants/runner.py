@@ -27,7 +27,7 @@ _FORK = multiprocessing.get_context("fork")
 class Result(NamedTuple):
     mutant: Mutant
     killer: str | None
-    """The test that fails or hangs with the mutant, and passes without it."""
+    """The test that, run alone, fails or hangs with the mutant and passes without it."""
     tried: int
     """The number of tests that fitted into the time budget."""
     reaching: int
@@ -39,15 +39,21 @@ def _file(test: TracedTest) -> str:
 
 
 class Runner:
+    """Runs ``jobs`` mutants at a time, each for about ``budget`` seconds, and passes each result to ``done``."""
+
     def __init__(
-        self, mutants: Sequence[Mutant], trace: Iterable[TracedTest], budget: float, jobs: int, done: "Callback"
+        self,
+        mutants: Sequence[Mutant],
+        trace: Iterable[TracedTest],
+        budget: float,
+        jobs: int,
+        done: Callable[[Result], None],
     ) -> None:
         self._mutants, self._budget, self._jobs, self._done = mutants, budget, jobs, done
         self._items: dict[str, pytest.Item] = {}
         self._reaching: dict[int, list[TracedTest]] = {mutant.number: [] for mutant in mutants}
         self._setup_seconds: defaultdict[str, float] = defaultdict(float)
         """The longest setup in each file, which is usually the start of the servers that its tests share."""
-        self._passes_alone: dict[str, bool] = {}
         for test in trace:
             self._setup_seconds[_file(test)] = max(self._setup_seconds[_file(test)], test.setup_seconds)
             for number in self._reaching.keys() & test.reached:
@@ -64,19 +70,22 @@ class Runner:
         self._items = {item.nodeid: item for item in session.items}
         gc.freeze()
         with ProcessPoolExecutor(self._jobs, _FORK) as pool:
-            for future in as_completed([pool.submit(_run, mutant) for mutant in self._mutants]):
-                self._done(future.result())
+            try:
+                for future in as_completed([pool.submit(_run, mutant) for mutant in self._mutants]):
+                    self._done(future.result())
+            finally:
+                pool.shutdown(cancel_futures=True)
         return True
 
     def run(self, mutant: Mutant) -> Result:
         reaching = [test for test in self._reaching[mutant.number] if test.nodeid in self._items]
-        while True:
-            tests = self._within_budget([test for test in reaching if self._passes_alone.get(test.nodeid, True)])
-            failed = self._first_failure(tests, mutant)
-            if failed is not None and failed.nodeid not in self._passes_alone:
-                self._passes_alone[failed.nodeid] = self._first_failure([failed], None) is None
-            if failed is None or self._passes_alone[failed.nodeid]:
-                return Result(mutant, failed and failed.nodeid, len(tests), len(reaching))
+        left = tests = self._within_budget(reaching)
+        while failed := self._first_failure(left, mutant):
+            # The failure may come from the tests before it, from their absence, or from a stalled machine.
+            if self._first_failure([failed], mutant) and not self._first_failure([failed], None):
+                return Result(mutant, failed.nodeid, len(tests), len(reaching))
+            left = left[left.index(failed) + 1 :]
+        return Result(mutant, None, len(tests), len(reaching))
 
     def _within_budget(self, tests: list[TracedTest]) -> list[TracedTest]:
         """Return the cheapest tests, grouped by file. Each further case of a test function counts as more expensive."""
@@ -118,7 +127,6 @@ class Runner:
                 process.join()
 
 
-Callback = Callable[[Result], None]
 _runner: Runner
 """The pool's processes inherit the runner, whose tests cannot be pickled."""
 
