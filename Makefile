@@ -5,6 +5,7 @@
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
+# make test-long   run every case that CI leaves out of its matrices, which takes hours; `make soak` runs a sample
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
 # make mutants     delete statements and conditions of the safety code, and list those that no test notices (ARGS=--help)
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
@@ -38,7 +39,8 @@ CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
-TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record
+TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record \
+	test-long
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 TRANSACTION_MATRICES := $(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
 
@@ -70,7 +72,7 @@ test-slow mutants: deps-test
 test-compiled: deps-test deps-compile compile
 test-faults: deps-faults
 test-mutation: deps-mutation
-soak: deps-compat deps-mutation
+soak test-long: deps-compat deps-mutation
 deps-compat: $(VENV)/compat.stamp
 deps-mutation: $(VENV)/mutation.stamp
 
@@ -103,8 +105,12 @@ test-mutation:
 test-all: test test-slow test-compiled test-compat test-faults test-mutation
 
 soak:
+	$(if $(ARGS),,$(MAKE) test-originals)
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)
-	$(if $(ARGS),,$(MAKE) test-originals test-compiled test-databases COMPILED_SLICE=)
+	$(if $(ARGS),,$(MAKE) test-compiled test-databases COMPILED_SLICE=)
+
+test-long:
+	@$(PYTEST) $(SHORT) $(BY_FILE) -m "soak and not chaos" $(ARGS)
 
 record:
 	@$(PYTEST) $(SHORT) $(BY_FILE) --originals=record -m "recorded and not soak" $(or $(ARGS),$(RECORDED_TESTS))

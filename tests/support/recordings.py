@@ -5,7 +5,7 @@ The recordings of ``test_x.py`` are Python literals in ``recordings/test_x.txt``
 
 - with ``--originals=record`` (``make record``), which writes the recordings again;
 - with ``--originals=check`` (``make test-originals``), which fails a test if the original differs from its recording;
-- for the tests of ``make soak``, whose random seeds have no recording.
+- for the tests of ``make soak``, and with ``QUORATE_SEED``, because only the fixed seed has a recording.
 """
 
 import ast
@@ -98,7 +98,7 @@ class Recording:
                 ports, paths, times or random IDs.
         """
         test = self._config.stash[_RUNNING]
-        if soaking.BUDGET is not None or test.get_closest_marker("soak"):
+        if soaking.seed() != soaking.FIXED_SEED or test.get_closest_marker("soak"):
             return live()
         call = test.stash[_CALLS] = test.stash.get(_CALLS, 0) + 1
         name = test.nodeid.partition("::")[2] + (f", call {call}" if call > 1 else "")

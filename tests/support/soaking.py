@@ -1,8 +1,8 @@
 """The time budget of ``make soak MINUTES=60``, which all long tests share.
 
 Tests marked ``chaos`` run random cases for a given time: each gets an equal share of the budget that remains when it
-starts. The other long tests have a fixed duration. They run first, in random order, and are skipped once half of the
-budget is spent, so a small budget covers a different subset each time.
+starts. The other long tests have a fixed duration. They run first, file by file in random order, and are skipped once
+half of the budget is spent, so a small budget covers a different subset each time. ``make test-long`` runs all of them.
 
 A test that must reach a count may need more than its share. It is marked ``chaos(first=True)``, and the others share
 the rest.
@@ -35,7 +35,9 @@ class Budget:
     def order(self, items: list[pytest.Item]) -> None:
         sharing = [item for item in items if item.get_closest_marker("chaos")]
         others = [item for item in items if not item.get_closest_marker("chaos")]
-        random.shuffle(others)
+        # The tests of a file stay together, because they share their servers.
+        ranks = {item.path: random.random() for item in others}
+        others.sort(key=lambda item: ranks[item.path])
         sharing.sort(key=lambda item: not any(mark.kwargs.get("first") for mark in item.iter_markers("chaos")))
         items[:] = others + sharing
         self._waiting = len(sharing)
