@@ -304,11 +304,11 @@ def explore_in_sync_set(
 
 
 ALL_TASKS = "join leave failover handover"
+LARGER_BOUNDS = ["3 1 1 1 2", "3 2 1 0 2", "3 2 1 1 1", "2 2 1 1 2", "2 1 2 1 3", "2 3 1 0 1", "3 1 2 0 3"]
 
 
-@pytest.mark.soak
 @pytest.mark.parametrize(
-    "bounds", ["3 1 1 0 2", "3 1 1 1 2", "3 2 1 0 2", "3 2 1 1 1", "2 2 1 1 2", "2 1 2 1 3", "2 3 1 0 1", "3 1 2 0 3"]
+    "bounds", ["3 1 1 0 2", *(pytest.param(bounds, marks=pytest.mark.soak) for bounds in LARGER_BOUNDS)]
 )
 def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
     outcome = explore_in_sync_set(tmp_path, ALL_TASKS, bounds)

@@ -84,8 +84,10 @@ def test_an_idle_console_exits(cluster: Running) -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_every_view_is_served_and_small(cluster: Running, name: str) -> None:
-    assert len(shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)) < 200_000
+def test_every_view_is_small_and_escapes_markup(cluster: Running, name: str) -> None:
+    text = shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)
+    assert len(text) < 200_000
+    assert "<i class=x>" not in text, "stored markup must be escaped"
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ VALUE = b"v" * 200
 IN_MAKE_TEST = (
     "newest segment: flip body of the last record",
     "newest segment: truncate at a record",
+    "newest segment: delete",
     "middle segment: truncate the last record",
     "snapshot: flip piece",
     "quorate.watermark: flip",

@@ -240,6 +240,7 @@ IN_MAKE_TEST = (
     "newest log: truncate at a record",
     "middle log: delete",
     "newest snapshot: flip nodes",
+    "version-2/currentEpoch: flip to a lower epoch",
     "myid: flip to another member",
     "quorate.watermark: flip",
 )

@@ -36,7 +36,7 @@ from tests.support.processes import wait_until
 from quorate.kv.client.aio import Client
 from quorate.verification.checkers import table
 
-ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
+ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "8"))
 ROUND_SECONDS = 5.0
 """The approximate duration of one fault."""
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
@@ -179,11 +179,11 @@ PROCESS_FAILURES = [
     pause_leader,
     replace_follower,
     kill_everyone,
+    restart_leader,
+    hand_over,
     kill_leader,
     kill_follower,
-    restart_leader,
     pause_follower,
-    hand_over,
 ]
 LEADER_PRESERVING = [kill_follower, pause_follower, cut_follower, cut_pair]
 """The faults that must not change the leader."""
