@@ -121,3 +121,15 @@ def test_closed_writer_fails_each_write_once_and_applies_none(deleted: bool) -> 
             bench.delete("t")
     assert bench.take() == []
     assert deleted or [key for key, _ in bench.stored("t")] == [b"late", b"sent"]
+
+
+def test_rejected_write_does_not_block_the_later_ones() -> None:
+    bench = Bench("t")
+    bench.configure("t", "min.insync.replicas", 2)
+    bench.nodes.stop(2)
+    bench.advance(0.1)
+    bench.write("a")
+    assert bench.take() == ["a dropped", "a COORDINATOR_NOT_AVAILABLE"]
+    bench.configure("t", "min.insync.replicas", 1)
+    bench.write("b")
+    assert bench.take() == ["b at 0", "b NONE"]

@@ -210,7 +210,7 @@ def test_only_a_request_that_can_replace_the_producer_id_waits_for_an_unused_one
     [
         (None, []),
         (KafkaError(ErrorCode.PRODUCER_FENCED), [ErrorCode.PRODUCER_FENCED]),
-        (ValueError("planted"), [ErrorCode.UNKNOWN_SERVER_ERROR]),
+        pytest.param(ValueError("planted"), [ErrorCode.UNKNOWN_SERVER_ERROR], marks=pytest.mark.planted_bugs),
     ],
 )
 def test_operation_that_has_waited_runs_once_and_fails_at_most_once(
