@@ -42,7 +42,8 @@ SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --
 TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record \
 	test-long
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
-TRANSACTION_MATRICES := $(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
+TRANSACTION_MATRICES := tests/compat/transactions \
+	$(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
