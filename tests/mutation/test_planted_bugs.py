@@ -11,6 +11,8 @@ from tests.mutation.search import RUNS_MAX, SEEDS, SEEDS_FILE, find_seed
 from quorate.simulation.protocols import load
 
 MINIMUM_DETECTED = {"zab": 55, "paxos": 20}
+STRIDE = 4
+"""CI plants every fourth bug of each simulation, and ``make soak`` the others."""
 
 
 @functools.cache
@@ -19,7 +21,14 @@ def failure_without_bug(protocol: str, seed: int, options: str) -> str:
     return load(protocol).run(seed, json.loads(options)).failure
 
 
-@pytest.mark.parametrize(("protocol", "name"), [(protocol, name) for protocol in SEEDS for name in SEEDS[protocol]])
+@pytest.mark.parametrize(
+    ("protocol", "name"),
+    [
+        pytest.param(protocol, name, marks=pytest.mark.soak if number % STRIDE else ())
+        for protocol in SEEDS
+        for number, name in enumerate(SEEDS[protocol])
+    ],
+)
 def test_planted_bug_is_detected(protocol: str, name: str) -> None:
     bug, recorded = bugs(protocol)[name], SEEDS[protocol][name]
     seed = find_seed(protocol, name)

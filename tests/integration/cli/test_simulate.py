@@ -302,7 +302,7 @@ def run_in_subprocess(folder: Path, hash_seed: str, *words: str) -> tuple[str, b
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ["1", "2", "6", "7"])
+@pytest.mark.parametrize("seed", ["1", *(pytest.param(seed, marks=pytest.mark.soak) for seed in "267")])
 def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
     first = run_in_subprocess(tmp_path, "1", "zab", "--seed", seed)
     assert first == run_in_subprocess(tmp_path, "2", "zab", "--seed", seed)

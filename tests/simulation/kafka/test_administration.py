@@ -365,7 +365,9 @@ REGRESSION_SEEDS = (39, 6007)
 """Seeds that fail without the fix of a known bug."""
 
 
-@pytest.mark.parametrize("seed", [*range(20), *REGRESSION_SEEDS])
+@pytest.mark.parametrize(
+    "seed", [*range(8), *REGRESSION_SEEDS, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(8, 20))]
+)
 def test_fixed_seeds(seed: int, walk: Callable[[int], None]) -> None:
     walk(seed)
 

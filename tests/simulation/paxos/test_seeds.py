@@ -60,11 +60,12 @@ def test_catch_up_in_the_smallest_steps_keeps_invariants(monkeypatch: pytest.Mon
         assert not SIMULATION.run(seed).failure, f"seed {seed}"
 
 
-def test_trace_is_independent_of_hash_seed() -> None:
+@pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.soak)])
+def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
         "from quorate.simulation.paxos.run import SIMULATION\n"
         "from zlib import crc32\n"
-        "for seed in range(1, 9):\n"
+        f"for seed in range(1, {seeds + 1}):\n"
         "    traced = SIMULATION.run(seed, None, True)\n"
         "    assert traced.digest == SIMULATION.run(seed).digest, 'a trace changes the run'\n"
         "    repeated = SIMULATION.run(seed, traced.options)\n"
@@ -79,4 +80,4 @@ def test_trace_is_independent_of_hash_seed() -> None:
         )
         outputs.append(run.stdout)
     assert outputs[0] == outputs[1]
-    assert len(set(outputs[0].splitlines())) == 8
+    assert len(set(outputs[0].splitlines())) == seeds

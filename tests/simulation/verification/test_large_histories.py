@@ -3,6 +3,7 @@
 from itertools import count
 
 import pytest
+from tests.support.matrices import sliced
 from tests.unit.verification.workload import KINDS, generate, model_for
 
 from quorate.verification.checkers.linearizability import Verdict, check
@@ -11,8 +12,7 @@ from quorate.verification.history import History
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("lost", [0.0, 0.02])
-@pytest.mark.parametrize("kind", KINDS)
+@sliced(kind=KINDS, lost=[0.0, 0.02])
 def test_ten_thousand_operations(kind: str, lost: float) -> None:
     """The bound is in search steps, a few per operation, which is more stable than seconds."""
     history = generate(kind, 1, operations=10_000, clients=20, keys=10, lost=lost)
@@ -21,8 +21,7 @@ def test_ten_thousand_operations(kind: str, lost: float) -> None:
     assert verdict.keys == 10
 
 
-@pytest.mark.parametrize("lost", [0.0, 0.02])
-@pytest.mark.parametrize("kind", KINDS)
+@sliced(kind=KINDS, lost=[0.02, 0.0])
 def test_one_planted_bug_in_ten_thousand_operations(kind: str, lost: float) -> None:
     history = generate(kind, 2, operations=10_000, clients=20, keys=10, lost=lost, stale=1)
     verdict = _bounded(history, kind)

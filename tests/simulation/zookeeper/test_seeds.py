@@ -56,11 +56,12 @@ def test_members_that_compare_histories_and_lists_find_no_false_conflict() -> No
     assert passed("zab", range(1, 13), terms=True).commits
 
 
-def test_trace_is_independent_of_hash_seed() -> None:
+@pytest.mark.parametrize("seeds", [3, pytest.param(12, marks=pytest.mark.soak)])
+def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
         "from quorate.simulation.zookeeper.run import SIMULATION\n"
         "from zlib import crc32\n"
-        "for seed in range(12):\n"
+        f"for seed in range({seeds}):\n"
         "    traced = SIMULATION.run(seed, None, True)\n"
         "    assert traced.digest == SIMULATION.run(seed).digest, 'a trace changes the run'\n"
         "    print(traced.digest, crc32(repr(traced.trace).encode()), traced.events)\n"
@@ -73,4 +74,4 @@ def test_trace_is_independent_of_hash_seed() -> None:
         )
         outputs.append(run.stdout)
     assert outputs[0] == outputs[1]
-    assert len(set(outputs[0].splitlines())) == 12
+    assert len(set(outputs[0].splitlines())) == seeds
