@@ -7,9 +7,9 @@ import struct
 import threading
 from collections.abc import Callable, Iterator
 
-import pytest
 from tests.faults.fuzz.health import MEBIBYTE, assert_healthy, assert_serves, resident
 from tests.support.ensembles import Ensemble, Member
+from tests.support.matrices import sliced
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import (
     RawClient,
@@ -162,8 +162,7 @@ COUNTS = 3000
 """The number of slow reads. Each takes a few milliseconds."""
 
 
-@pytest.mark.parametrize("behind_a_write", [False, True])
-@pytest.mark.parametrize("op", [Op.GET_ALL_CHILDREN_NUMBER, Op.GET_CHILDREN])
+@sliced(op=[Op.GET_ALL_CHILDREN_NUMBER, Op.GET_CHILDREN], behind_a_write=[False, True])
 def test_slow_reads_of_one_client_do_not_starve_others(ensemble: Ensemble, op: Op, behind_a_write: bool) -> None:
     member = ensemble.leader()
     before = memory(ensemble)

@@ -17,7 +17,7 @@ from quorate.kafka.protocol import Api, ErrorCode, encode_request, read_header
 from quorate.kafka.protocol.batches import CRC_FROM, LENGTH_END, Record, batches, build
 from quorate.kafka.protocol.schema import schema
 
-SEEDS = 10
+SEEDS = [pytest.param(seed, marks=() if seed < 2 else pytest.mark.soak) for seed in range(10)]
 REQUESTS = 150
 TOPIC = "kept"
 
@@ -76,7 +76,7 @@ def damaged(random: Random, frame: bytes) -> bytes:
 
 @pytest.mark.parametrize("port", [PORT, CONTROLLER_PORT])
 @pytest.mark.parametrize("damage", [False, True])
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_node_survives_every_request(seed: int, damage: bool, port: int) -> None:
     random = Random(seed)
     nodes = node()
@@ -100,7 +100,7 @@ def test_node_survives_every_request(seed: int, damage: bool, port: int) -> None
     assert client.request(Api.METADATA, 12, topics=None)["cluster_id"]
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_controller_survives_a_fake_peer(seed: int) -> None:
     """The controller port also accepts Paxos peers, which it recognizes by their handshake."""
     random = Random(seed)

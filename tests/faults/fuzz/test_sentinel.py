@@ -8,7 +8,7 @@ from tests.unit.sentinel.client_bench import Bench, FakeConnection
 
 from quorate.sentinel.protocol.resp import Value, command
 
-SEEDS = 30
+SEEDS = [pytest.param(seed, marks=() if seed < 5 else pytest.mark.soak) for seed in range(30)]
 REQUESTS = 400
 
 
@@ -27,7 +27,7 @@ def random_pause(bench: Bench) -> int:
     return bench.env.random.choice((0, 1, 100, 5000))
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_every_request_gets_a_reply(seed: int) -> None:
     random = Random(seed)
     bench = Bench()
@@ -46,7 +46,7 @@ def test_every_request_gets_a_reply(seed: int) -> None:
     assert bench.client().execute("ping") == ["PONG"]
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_damaged_requests_close_at_most_their_connection(seed: int) -> None:
     random = Random(seed)
     bench = Bench()

@@ -1,7 +1,7 @@
 """Every service runs until each of its background jobs has shown its effect several times.
 
-``make test-faults`` runs a slice of each. ``make soak ARGS="tests/faults/longlife -s"`` runs all side by side for
-an hour.
+``make test-faults`` runs a slice of those in ``IN_CI``. ``make soak ARGS="tests/faults/longlife -s"`` runs a slice of
+the others, and all side by side for an hour.
 """
 
 import traceback
@@ -19,9 +19,13 @@ from tests.faults.longlife.zookeeper import ZooKeeper
 from tests.support import soaking
 
 WORKLOADS: list[type[Workload]] = [Kafka, ZooKeeper, Store, Registry, Sentinel, Transactions]
+IN_CI = (ZooKeeper, Sentinel)
+"""The two cheapest services, as a check of the harness."""
 
 
-@pytest.mark.parametrize("kind", WORKLOADS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=() if kind in IN_CI else pytest.mark.soak) for kind in WORKLOADS]
+)
 def test_background_jobs_keep_the_data_and_leak_nothing(
     kind: type[Workload], tmp_path: Path, report: list[str]
 ) -> None:

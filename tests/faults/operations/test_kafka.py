@@ -151,14 +151,15 @@ def test_no_acknowledged_record_or_topic_is_lost(nodes: Nodes, row: str) -> None
     nodes.run_row(row)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("mistake", "brokers", "remedy"),
     [
         ("old", "running", "rejoin"),
-        pytest.param("old", "running", "mount", marks=pytest.mark.soak),
-        pytest.param("old", "stopped", "rejoin", marks=pytest.mark.soak),
-        pytest.param("empty", "running", "mount", marks=pytest.mark.soak),
-        pytest.param("empty", "stopped", "mount", marks=pytest.mark.soak),
+        ("old", "running", "mount"),
+        ("old", "stopped", "rejoin"),
+        ("empty", "running", "mount"),
+        ("empty", "stopped", "mount"),
     ],
 )
 def test_brokers_refuse_a_dedicated_controller_with_the_wrong_volume(

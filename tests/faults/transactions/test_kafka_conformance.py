@@ -1,6 +1,7 @@
 """Runs the conformance kit against the Kafka participant, on a broker of Quorate and one of Apache Kafka.
 
 The work of a branch is one record. It is seen when confluent-kafka's read_committed consumer gets it.
+Only ``make soak`` runs the kit on Apache Kafka.
 """
 
 import inspect
@@ -142,7 +143,7 @@ def cases() -> Iterator[Any]:
         for rule in (*rules, Rule(an_unreachable_cluster_gives_no_list_and_no_outcome, ())):
             restarts = "restart" in inspect.getsource(rule.check)
             slow = [pytest.mark.soak] if kind == APACHE else []
-            yield pytest.param(kind, rule, False, id=f"{kind}-{rule.name}", marks=slow if restarts else [])
+            yield pytest.param(kind, rule, False, id=f"{kind}-{rule.name}", marks=slow)
             if not restarts:
                 yield pytest.param(kind, rule, True, id=f"{kind}-{rule.name}-asyncio", marks=slow)
 

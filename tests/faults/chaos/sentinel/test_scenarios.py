@@ -17,11 +17,10 @@ LOSES_NOTHING = ("one sentinel isolated", "planned switchover")
 NO_FAILOVER = "one sentinel isolated"
 IN_CI = {
     "master isolated": REDIS,
-    "preferred replica lags": REDIS,
     "master stopped": REDIS_8,
     "master restarts empty at once": VALKEY,
 }
-"""A partition, a crash, a pause and a restart, each with the servers that it runs on."""
+"""A partition, a pause and a crash with a restart, each with the servers that it runs on."""
 
 
 def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str], servers: str = REDIS) -> Result:

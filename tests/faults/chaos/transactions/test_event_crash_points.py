@@ -444,6 +444,7 @@ def test_a_consumer_that_dies_at_every_point_processes_each_record_once(stage: S
     assert list(stage.verify().values()) == [INPUT_RECORDS] * len(stage.tasks)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("stage", [case(APACHE, 1, False), case(OURS, 1, True)], indirect=True)
 def test_the_transactional_ids_of_dead_coordinators_are_used_again(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
