@@ -112,7 +112,8 @@ def becomes(read: Callable[[], Any], value: object, what: str) -> None:
     wait_until(lambda: bool(read() == value), TIMEOUT, what)
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(5, marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("rounds", [2, 5])
 def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path, rounds: int) -> None:
     """The client moves between Apache and Quorate, and keeps its session, ephemeral node and watch."""
     with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:
