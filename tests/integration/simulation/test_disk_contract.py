@@ -270,7 +270,9 @@ def populated(mode: str) -> Iterator[Disks]:
 
 @pytest.mark.slow
 @pytest.mark.chaos
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(
+    "mode", [pytest.param(mode, marks=() if mode == "kernel" else pytest.mark.soak) for mode in MODES]
+)
 def test_generated_sequences(mode: str) -> None:
     check(partial(Disks, mode), examples=30)
 

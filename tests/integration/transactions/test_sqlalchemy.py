@@ -22,6 +22,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 from sqlalchemy.orm.attributes import instance_state
 from tests.support.bank import START, Bank, until
 from tests.support.decisions import stored_records
+from tests.support.matrices import sliced
 
 from quorate import transactions
 from quorate.errors import UsageError
@@ -379,8 +380,7 @@ def test_killed_connection_aborts(shop: Shop, then: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("twophase", [False, True])
-@pytest.mark.parametrize("name", ["orders", "stock"])
+@sliced(name=["orders", "stock"], twophase=[False, True])
 def test_server_crash_after_the_decision(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, name: str, twophase: bool
 ) -> None:
@@ -930,8 +930,7 @@ def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("point", ["orders: prepare transaction", "log: decide", "stock: xa commit"])
-@pytest.mark.parametrize("twophase", [False, True])
+@sliced(twophase=[False, True], point=["orders: prepare transaction", "log: decide", "stock: xa commit"])
 def test_cancelled_commit_stays_atomic(
     bank: Bank, decisions: Path, drivers: tuple[str, str], twophase: bool, point: str
 ) -> None:

@@ -231,7 +231,17 @@ REGRESSION_SEEDS = (1128, 1725, 3862, 900409)
 """Seeds that once found a bug."""
 
 
-@pytest.mark.parametrize("seeds", [*(range(part * 40, part * 40 + 40) for part in range(8)), REGRESSION_SEEDS], ids=str)
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        *(
+            pytest.param(range(part * 40, part * 40 + 40), marks=() if part < 4 else pytest.mark.soak)
+            for part in range(8)
+        ),
+        REGRESSION_SEEDS,
+    ],
+    ids=str,
+)
 def test_log_matches_the_model(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("partition", "scanner"):
         monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)

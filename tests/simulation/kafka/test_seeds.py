@@ -34,7 +34,7 @@ def test_fixed_seeds_pass_and_hit_every_probe() -> None:
     assert totals.operations > 100 * FIXED
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.soak)])
 def test_seeds_pass_with_separate_controllers(seed: int) -> None:
     """One seed in five draws this topology, but none of the fixed ones does."""
     result = SIMULATION.run(seed, {"apart": True, "enabled": ["crash", "rolling", "reassign"], "faults": 8})

@@ -111,7 +111,7 @@ def exercise(group: Group, faults: int) -> None:
         (2, 0, 0, 400_000),
         (3, 0, 0, 400_000),
         (3, 0, 50, 9_000),
-        (5, 0, 0, 400_000),
+        pytest.param(5, 0, 0, 400_000, marks=pytest.mark.soak),
         (5, 2, 50, 9_000),
         (4, 2, 0, 0),
     ],

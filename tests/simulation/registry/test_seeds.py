@@ -32,6 +32,7 @@ def test_restores_are_atomic_while_leaders_fail() -> None:
     assert "history of register: unknown" not in totals.probes
 
 
+@pytest.mark.soak
 def test_thousand_instances_while_members_die() -> None:
     options = {"instances": 1000, "duration": 10 * SECOND, "ttl": 4 * SECOND, "members": 3, "enabled": ["crash"]}
     others = {"faults": 24, "requests": 5, "curator": False, "restores": False, "snapshot_entries": 100_000}

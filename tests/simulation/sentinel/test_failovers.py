@@ -135,7 +135,7 @@ def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_m
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 8))
+@pytest.mark.parametrize("seed", [*range(2, 4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 8))])
 def test_one_failure_causes_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)
     scenario.kill(FIRST)

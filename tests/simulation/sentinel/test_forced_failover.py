@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_switchover import check_writes
+from tests.support.matrices import sliced
 
 from quorate.sentinel.protocol.resp import command
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -81,8 +82,7 @@ def check_refused(scenario: Scenario) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", [hang, pause_all, run_script, crash, reload])
-@pytest.mark.parametrize("coordinated", [False, True])
+@sliced(coordinated=[False, True], fault=[hang, pause_all, run_script, crash, reload])
 def test_master_that_cannot_take_part(fault: Callable[[Scenario], None], coordinated: bool) -> None:
     scenario = patient()
     fault(scenario)
@@ -306,7 +306,10 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("sentinels", "requests"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
+@pytest.mark.parametrize(
+    ("sentinels", "requests"),
+    [(3, 2), (3, 3), pytest.param(5, 2, marks=pytest.mark.soak), pytest.param(5, 3, marks=pytest.mark.soak), (5, 5)],
+)
 def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
     scenario = Scenario(sentinels=sentinels, replicas=2)
     for sid in range(1, requests + 1):

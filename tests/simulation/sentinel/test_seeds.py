@@ -39,7 +39,7 @@ def test_fixed_seeds_pass_and_hit_every_probe() -> None:
     assert totals.operations > 100 * FIXED
 
 
-@pytest.mark.parametrize("seed", [1, 3])
+@pytest.mark.parametrize("seed", [pytest.param(1, marks=pytest.mark.soak), 3])
 def test_master_by_host_name_under_resolver_faults(seed: int) -> None:
     result = SIMULATION.run(seed, {"hostnames": True, "enabled": ["resolver", "crash", "reset"], "faults": 20})
     assert not result.failure

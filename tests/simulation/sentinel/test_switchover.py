@@ -4,6 +4,7 @@ import re
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
+from tests.support.matrices import sliced
 
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -60,8 +61,7 @@ def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("permissions", ["", "CLIENT|PAUSE"])
-@pytest.mark.parametrize("fault", ["lags", "dies"])
+@sliced(fault=["lags", "dies"], permissions=["", "CLIENT|PAUSE"])
 def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: str) -> None:
     scenario = without(permissions)
     old = scenario.server(FIRST)

@@ -5,6 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
+from tests.support.matrices import sliced
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.persistence.data_dir import apply, create
 
@@ -96,8 +97,7 @@ class StandaloneServer:
         return {path for path in self.member.server.tree.nodes if path.startswith("/n")}
 
 
-@pytest.mark.parametrize("folders", [1, 2])
-@pytest.mark.parametrize("power_lost", [False, True])
+@sliced(power_lost=[False, True], folders=[1, 2])
 def test_crash_leaves_the_old_or_the_restored_state(power_lost: bool, folders: int) -> None:
     outcomes = set()
     for steps in count(1):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 import pytest
+from tests.support.matrices import sliced
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.persistence.data_dir import apply, create
 
@@ -321,8 +322,7 @@ def ignored(error: StorageError | None) -> None:
     assert error is None, error
 
 
-@pytest.mark.parametrize("folders", [1, 2])
-@pytest.mark.parametrize("logged", [False, True])
+@sliced(logged=[False, True], folders=[1, 2])
 def test_history_replacement_is_atomic_across_crashes(folders: int, logged: bool) -> None:
     """Regression for seeds 303, 975 and 1117: the next process assumed that a killed process's writes were durable."""
     kills = losses = 0

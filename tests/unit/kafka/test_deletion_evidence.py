@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
+from tests.support.matrices import sliced
 from tests.unit.kafka.client_requests import batch, create, produce
 from tests.unit.kafka.cluster_operations import (
     RECORDS,
@@ -47,8 +48,7 @@ CHANGES = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("node", [3, 4], ids=["controller", "broker only"])
-@pytest.mark.parametrize("change", CHANGES)
+@sliced(change=CHANGES, node=[3, 4])  # Node 3 is a controller, and node 4 only a broker.
 def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -> None:
     configs, alteration = CHANGES[change]
     nodes = start_cluster(brokers=1)
@@ -69,8 +69,7 @@ def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("node", [3, 4], ids=["controller", "broker only"])
-@pytest.mark.parametrize("change", ["retention.ms", "cleanup.policy"])
+@sliced(change=["retention.ms", "cleanup.policy"], node=[4, 3])  # Node 4 is only a broker.
 def test_unchanged_settings_are_applied_when_the_quorum_is_back(change: str, node: int) -> None:
     nodes = start_cluster(brokers=1)
     create_filled_topic(nodes, [node, 1], configs=CHANGES[change][0])

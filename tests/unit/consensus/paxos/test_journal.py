@@ -162,7 +162,7 @@ class Run:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", range(4))
+@pytest.mark.parametrize("block", [*range(2), *(pytest.param(block, marks=pytest.mark.soak) for block in range(2, 4))])
 def test_crash_leaves_prefix_with_all_acknowledged_writes(block: int) -> None:
     lost = removed = 0
     for seed in range(block * 100, block * 100 + 60):

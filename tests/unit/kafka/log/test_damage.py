@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, whole_batches
+from tests.support.matrices import sliced
 
 from quorate.common.disk import Rename, Truncate, Write
 from quorate.kafka.log import file_names
@@ -76,8 +77,14 @@ END: dict[str, Callable[[LogBench], object]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("end", END)
-@pytest.mark.parametrize(("segment", "number"), [(0, 0), (1, 2), (1, -1), (3, 1)])
+@pytest.mark.parametrize(
+    ("segment", "number", "end"),
+    [
+        pytest.param(segment, number, end, marks=() if end == in_ci else pytest.mark.soak)
+        for segment, number, in_ci in [(0, 0, "running"), (1, 2, "stopped"), (1, -1, "running"), (3, 1, "killed")]
+        for end in END
+    ],
+)
 def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -> None:
     random = Random(f"{end} {segment} {number}")
     for byte in (*range(27), 35, 50, 58, HEADER_SIZE + 9):
@@ -98,8 +105,7 @@ def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("suffix", [file_names.INDEX, file_names.TIME_INDEX])
-@pytest.mark.parametrize("segment", [1, 3])
+@sliced(segment=[1, 3], suffix=[file_names.INDEX, file_names.TIME_INDEX])
 def test_flipped_bit_in_an_index_loses_nothing(suffix: str, segment: int) -> None:
     for byte in range(16):
         bench = filled()
