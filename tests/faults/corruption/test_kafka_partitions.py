@@ -395,9 +395,10 @@ def matrix(tmp_path: Path) -> Iterator[Matrix]:
             assert "Traceback" not in node.log(), node.log()
 
 
-@pytest.mark.soak
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("end", ["killed", "stopped", "checkpointed"])
+@pytest.mark.parametrize(
+    "end", ["killed", *[pytest.param(end, marks=pytest.mark.soak) for end in ("stopped", "checkpointed")]]
+)
 def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     """With ``checkpointed``, the broker is killed after all of its recovery points have passed the damaged places."""
     clean = end == "stopped"

@@ -363,10 +363,12 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
 
 REGRESSION_SEEDS = (39, 6007)
 """Seeds that fail without the fix of a known bug."""
+IN_CI = (*range(8), 13, 17, *REGRESSION_SEEDS)
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(8), *REGRESSION_SEEDS, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(8, 20))]
+    "seed",
+    [pytest.param(seed, marks=() if seed in IN_CI else pytest.mark.soak) for seed in (*range(20), *REGRESSION_SEEDS)],
 )
 def test_fixed_seeds(seed: int, walk: Callable[[int], None]) -> None:
     walk(seed)
