@@ -67,7 +67,7 @@ def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
         pytest.param(THEIRS, OURS, True, REPLACED, id="ours-rejoins-theirs-in-a-later-epoch"),
         pytest.param(OURS, THEIRS, False, TRUNC, id="theirs-rejoins-ours", marks=pytest.mark.soak),
         pytest.param(OURS, THEIRS_3_8, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch", marks=pytest.mark.soak),
-        pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch"),
+        pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch", marks=pytest.mark.soak),
     ],
 )
 def test_uncommitted_tail_of_dead_leader_is_discarded(
