@@ -49,7 +49,7 @@ SLICE = [
         *("PreparedQuery", "SemaphoreAcquireRelease", "SessionCreateDestroy", "Snapshot", "StatusLeader"),
     )
 ]
-"""The tests of a short run, at least one for each group of endpoints."""
+"""The tests that CI runs, at least one for each group of endpoints."""
 NEWEST_NOT_APPLICABLE = {
     **NOT_APPLICABLE,
     "they start no agent": NOT_APPLICABLE["they start no agent"].removeprefix("ACLBootstrap|")
@@ -116,8 +116,9 @@ def run_test(command: list[str], folder: Path) -> str:
 
 
 @pytest.mark.timeout(2400)
-@pytest.mark.soak
-@pytest.mark.parametrize("whole", [pytest.param(False, id="slice"), pytest.param(True, id="all")])
+@pytest.mark.parametrize(
+    "whole", [pytest.param(False, id="slice"), pytest.param(True, id="all", marks=pytest.mark.soak)]
+)
 def test_hashicorps_api_tests(whole: bool, tmp_path: Path, namespace: list[str], report: list[str]) -> None:
     build = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "consul-api.test"), MODULE]
     suite = build_go_program("consul-api.test", build, Path(__file__).parent / "apitests")

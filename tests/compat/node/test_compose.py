@@ -15,7 +15,7 @@ from tests.support.containers import TIMEOUT_S, Container, compose_up
 from tests.support.processes import ROOT
 
 FILES = [*sorted((ROOT / "deploy" / "compose").glob("*.yml")), *sorted(Path(__file__).with_name("compose").iterdir())]
-IN_SOAK = ("kafka-apache", "kafka-bitnami", "kafka-confluent", "zookeeper", "zookeeper-confluent", "zookeeper-ensemble")
+IN_SOAK = ("kafka-apache", "kafka-bitnami", "kafka-confluent", "zookeeper", "zookeeper-confluent")
 """In CI, the sample covers these vendors' variables, and other files cover the replacement of a container."""
 
 

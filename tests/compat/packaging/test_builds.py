@@ -105,10 +105,7 @@ def test_current_code_is_not_compiled_again(package: Path) -> None:
 
 @pytest.mark.parametrize(
     ("source", "compiler", "reason"),
-    [
-        ("", "absent", "the C compiler absent is not installed"),
-        pytest.param("STEP += ''\n", "", "compiling records failed", marks=pytest.mark.soak),
-    ],
+    [("", "absent", "the C compiler absent is not installed"), ("STEP += ''\n", "", "compiling records failed")],
 )
 def test_the_default_build_is_optional(package: Path, source: str, compiler: str, reason: str) -> None:
     (package / LOOPS).write_text(f"STEP = 1\n{source}")

@@ -220,16 +220,7 @@ def pool() -> Iterator[ClusterPool]:
     pool.close()
 
 
-IN_SOAK = (
-    *("kafka_feature", "kafka_log_level", "zookeeper_session_that_cannot_be_listed", "zookeeper_acl"),
-    *("zookeeper_znode_that_reset_keeps", "sentinel_setting_that_cannot_be_read", "sentinel_period"),
-)
-"""CI keeps each service and each kind of leftover."""
-
-
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.soak if name in IN_SOAK else ()) for name in LEFTOVERS]
-)
+@pytest.mark.parametrize("name", LEFTOVERS)
 def test_cluster_with_leftovers_is_replaced(pool: ClusterPool, name: str) -> None:
     spec, leave = LEFTOVERS[name]
     first = pool.acquire(spec)

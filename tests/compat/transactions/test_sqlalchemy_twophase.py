@@ -99,8 +99,7 @@ def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE)
     return counts, int(bound), printed
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+@pytest.mark.parametrize("driver", ["psycopg", pytest.param("asyncpg", marks=pytest.mark.soak)])
 def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     """Eight of the tests are specific to psycopg and do not run with asyncpg."""
     postgres, _ = servers
@@ -112,8 +111,7 @@ def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver:
         assert connection.execute("select gid from pg_prepared_xacts").fetchall() == []
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("driver", ["pymysql", "aiomysql"])
+@pytest.mark.parametrize("driver", [pytest.param("pymysql", marks=pytest.mark.soak), "aiomysql"])
 def test_on_mariadb_with_recovery(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     _, mariadb = servers
     url = mariadb.url.replace("pymysql", driver)

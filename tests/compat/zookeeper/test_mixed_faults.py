@@ -67,7 +67,7 @@ def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
         pytest.param(THEIRS, OURS, True, REPLACED, id="ours-rejoins-theirs-in-a-later-epoch"),
         pytest.param(OURS, THEIRS, False, TRUNC, id="theirs-rejoins-ours", marks=pytest.mark.soak),
         pytest.param(OURS, THEIRS_3_8, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch", marks=pytest.mark.soak),
-        pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch", marks=pytest.mark.soak),
+        pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch"),
     ],
 )
 def test_uncommitted_tail_of_dead_leader_is_discarded(
@@ -112,8 +112,7 @@ def becomes(read: Callable[[], Any], value: object, what: str) -> None:
     wait_until(lambda: bool(read() == value), TIMEOUT, what)
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("rounds", [2, 5])
+@pytest.mark.parametrize("rounds", [2, pytest.param(5, marks=pytest.mark.soak)])
 def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path, rounds: int) -> None:
     """The client moves between Apache and Quorate, and keeps its session, ephemeral node and watch."""
     with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:

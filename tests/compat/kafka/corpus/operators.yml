@@ -1,6 +1,7 @@
 # In the shapes of the files that charts and operators generate.
 
 bitnami-chart:
+  ci: true
   nodes:
     - format: --add-scram SCRAM-SHA-256=[name=alice,password=alice-secret]
       file: |

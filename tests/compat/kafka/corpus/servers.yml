@@ -2,6 +2,7 @@
 # `base` is put before a node's `file`, whose lines override it.
 
 ansible-role-with-every-default:
+  ci: true
   nodes:
     - base: &single |
         process.roles=broker,controller
