@@ -5,7 +5,7 @@
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
-# make test-long   run every case that CI leaves out of its matrices, which takes hours; `make soak` runs a sample
+# make test-long   run every case that CI leaves out of its matrices; `make soak` runs a sample
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
 # make mutants     delete statements and conditions of the safety code, and list those that no test notices (ARGS=--help)
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
