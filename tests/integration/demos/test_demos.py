@@ -69,7 +69,7 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in ("2pc", "paxos") else pytest.mark.soak) for name in MECHANISMS]
+    "name", [pytest.param(name, marks=() if name == "2pc" else pytest.mark.soak) for name in MECHANISMS]
 )
 def test_a_demo_shows_its_point(name: str) -> None:
     """In CI, the next test runs every demo."""
