@@ -41,10 +41,10 @@ Fail == home \notin {"committed", "aborted"} /\ home' = "aborted" /\ UNCHANGED r
 Home == (Check \/ Insert \/ Commit \/ Fail) /\ UNCHANGED <<branch, passed, phase, belief>>
 
 Response ==
-    /\ phase = "sent" /\ home \in {"committed", "aborted"}
-    /\ Learn(Coordinator, IF home = "committed" THEN "commit" ELSE "abort")
+    /\ phase = "sent" /\ home = "committed" /\ Learn(Coordinator, "commit")
     /\ UNCHANGED <<home, branch, row, passed, phase>>
 
+(* An error response says no more than a lost one, because it may come after the commit. *)
 LoseResponse == phase = "sent" /\ phase' = "lost" /\ UNCHANGED <<home, branch, row, passed, belief>>
 
 Resolves(p) == p \in Sweeper \/ phase = "lost"

@@ -263,9 +263,9 @@ def test_logging_last_resource_is_safe() -> None:
             marks=pytest.mark.soak,
         ),
         pytest.param(
-            'phase = "sent" /\\ home \\in {"committed", "aborted"}',
-            'phase = "sent"',
-            id="silence is no",
+            "UNCHANGED <<home, branch, row, passed, belief>>\n\nResolves",
+            'Learn(Coordinator, "abort") /\\ UNCHANGED <<home, branch, row, passed>>\n\nResolves',
+            id="an error or silence is no",
             marks=pytest.mark.soak,
         ),
     ],

@@ -421,7 +421,8 @@ class Transaction(BaseTransaction):
 
         Raises:
             HeuristicOutcomeError: A branch was committed outside the coordinator.
-            UsageError: The transaction has already ended.
+            InDoubtError: The transaction is prepared, and the decision log does not respond. Recovery ends it.
+            UsageError: The transaction has already ended, or was prepared and then committed by hand.
         """
         if self._enlisted is None:
             await self.end_by_rollback()

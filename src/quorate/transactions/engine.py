@@ -25,6 +25,7 @@ from quorate.transactions.errors import (
     ConfigurationError,
     ConnectionBrokenError,
     HeuristicOutcomeError,
+    InDoubtError,
     NotYetAppliedError,
     StepTimeoutError,
     TransactionError,
@@ -39,6 +40,7 @@ from quorate.transactions.protocol.commit import (
     CommitResult,
     EnlistedBranch,
     abort,
+    abort_prepared,
     abort_transaction,
     apply,
     commit,
@@ -765,16 +767,21 @@ class TransactionState:
         return ended.decided
 
     def rollback(self) -> Flow[None]:
-        """Roll back. Raises HeuristicOutcomeError if a branch was committed outside the coordinator."""
+        """Roll back. Raises HeuristicOutcomeError, and after ``prepare`` also InDoubtError or UsageError."""
         was_prepared = self._leave_open(ABORTED) == PREPARED
         self._ended(ABORTED, "aborted", None, self.cause, logging.DEBUG)
-        parts = self.voted_yes if was_prepared else self.parts
-        # An unprepared branch ends at the latest when its connection closes.
-        no = [] if was_prepared else parts
-        flow = abort_transaction(self.gtid, parts, self.engine.log, self.engine.by, "its program rolled it back", no)
+        decisions, by, reason = self.engine.log, self.engine.by, "its program rolled it back"
         try:
-            yield from self._observed(flow)
+            if not was_prepared:
+                # An unprepared branch ends at the latest when its connection closes.
+                yield from self._observed(abort_transaction(self.gtid, self.parts, decisions, by, reason, self.parts))
+            elif won := (yield from self._observed(abort_prepared(self.gtid, self.voted_yes, decisions, by, reason))):
+                self.state = COMMITTED
+                raise UsageError(f"transaction {self.gtid} cannot be rolled back: {won.by} has committed it by hand")
             yield from self._end_readers()
+        except InDoubtError:
+            self.state = IN_DOUBT
+            raise
         except HeuristicOutcomeError as error:
             self.engine.metrics.heuristic(self.gtid.text, error.others)
             log.error("%s", error, extra={"gtid": self.gtid.text})

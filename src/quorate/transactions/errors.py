@@ -81,7 +81,7 @@ class ParticipantError(QuorateError):
 
 
 class VotedNoError(ParticipantError):
-    """The participant will not commit, and keeps none of the branch's work."""
+    """The participant refuses to commit. The coordinator still rolls the branch back, and does not rely on this."""
 
 
 class BranchEndedError(ParticipantError):

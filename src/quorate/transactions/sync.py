@@ -442,7 +442,8 @@ class Transaction(BaseTransaction):
 
         Raises:
             HeuristicOutcomeError: A branch was committed outside the coordinator.
-            UsageError: The transaction has already ended.
+            InDoubtError: The transaction is prepared, and the decision log does not respond. Recovery ends it.
+            UsageError: The transaction has already ended, or was prepared and then committed by hand.
         """
         try:
             self._roll_back()

@@ -361,7 +361,7 @@ def test_failure_of_another_data_manager_aborts(
     assert not peer.finished
     transaction.abort()
     bank.check(moved=0)
-    assert stored_records(coordinator) == []
+    assert all(record.decision.value == "abort" and record.settled for record in stored_records(coordinator))
 
 
 def test_failed_tpc_finish_of_another_data_manager_keeps_the_decision(

@@ -22,7 +22,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.losses import LOST, PERHAPS_LOST, LossCheck
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
+from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, InDoubtError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.commit import decide
@@ -131,8 +131,9 @@ def test_branch_sees_a_horizon_that_is_newer_than_its_snapshot(bank: Bank, home:
         refuses = horizon == "after the deadline"
         coordinator.executor.run(coordinator.engine.log.forget([], gtid.deadline + (0.001 if refuses else 0)))
         if refuses:
-            with pytest.raises(AbortedError, match="no longer accepts its commit"):
+            with pytest.raises(InDoubtError, match="no longer accepts its commit"):
                 tx.commit()
+            until(lambda: not coordinator.sweep().in_doubt, "recovery rolls back")
         else:
             tx.commit()
     bank.check(moved=0 if refuses else 7)
@@ -181,7 +182,7 @@ def test_lost_commit_is_resolved_from_the_row(
         if lost == "response":
             tx.commit()
         else:
-            with pytest.raises(AbortedError, match="the connection was lost"):
+            with pytest.raises(AbortedError, match=f"{home}: the connection was reset"):
                 tx.commit()
     bank.check(moved=7 if lost == "response" else 0)
 
@@ -294,7 +295,6 @@ def test_deferred_constraint_aborts_the_other_branch(bank: Bank) -> None:
         run(tx.enlist("orders"), "update accounts set tag = 1")
         with pytest.raises(AbortedError, match="orders: duplicate key"):
             tx.commit()
-        assert stored_records(coordinator) == []
     bank.check(moved=0)
 
 

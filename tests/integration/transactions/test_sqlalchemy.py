@@ -545,7 +545,7 @@ def test_explicit_session_prepare_prepares_the_branches(shop: Shop, end: str, al
         session.prepare()
         assert len(shop.bank.prepared()) >= (1 if alone else 2)
         getattr(session, end)()
-    assert len(shop.records) == (1 if end == "commit" else 0)
+    assert [record.decision.value for record in shop.records] == ["commit" if end == "commit" else "abort"]
     shop.assert_clean()
     if alone and end == "commit":
         shop.bank.pg_run("update accounts set balance = balance + 7 where id = 1")
@@ -610,8 +610,8 @@ def test_core_connections(shop: Shop, name: str) -> None:
         begun.prepare()
         assert connection.recover_twophase() == [begun.xid]
         begun.rollback()
-    (record,) = shop.records
-    assert f"{record.gtid}/{name}" != begun.xid
+    decisions = {f"{record.gtid}/{name}": record.decision.value for record in shop.records}
+    assert (decisions.pop(begun.xid), list(decisions.values())) == ("abort", ["commit"])
     shop.assert_clean()
 
 

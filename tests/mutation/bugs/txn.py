@@ -7,11 +7,12 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.txn_kafka import KAFKA_BUGS
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.transactions.options import FAULTS
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.simulation.transactions.servers import PREPARED, SimDatabase
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.drivers.session import SqlError
-from quorate.transactions.errors import AbortedError, InDoubtError, ParticipantError, UnknownBranchError, VotedNoError
+from quorate.transactions.drivers.session import BROKEN, SqlError
+from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
@@ -28,7 +29,7 @@ from quorate.transactions.protocol import commit as commits
 from quorate.transactions.protocol import incarnations, recovery, terms
 from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Flow, invoke, now, sleep
+from quorate.transactions.protocol.flow import Flow, invoke, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
@@ -39,6 +40,7 @@ _database_decide = DatabaseLog.decide
 _pack = DecisionRecord.pack
 _forget = recovery._forget
 _crash = SimDatabase.crash
+_rollback = PostgresParticipant.rollback
 _undo = PostgresParticipant._undo
 
 
@@ -51,19 +53,10 @@ def _decide_and_doubt_means_no(
         return DecisionRecord(record.gtid, Decision.ABORT, [], record.at, record.by, "no answer")
 
 
-def _decide_and_a_no_is_final(
-    log: DecisionLog, record: DecisionRecord, attached_writes: Any, until: float
+def _abort_without_the_log(
+    gtid: Gtid, prepared: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
 ) -> Flow[DecisionRecord]:
-    while True:
-        try:
-            stands: DecisionRecord = yield from invoke("log: decide", log, log.decide, record, attached_writes)
-            return stands
-        except VotedNoError:
-            raise
-        except Exception as error:
-            if (yield from now()) > until:
-                raise InDoubtError(record.gtid.text, str(error)) from error
-        yield from sleep(0.02)
+    return DecisionRecord(gtid, Decision.ABORT, [], (yield from now()), by, reason, done=True)
 
 
 def _check_deadline_after_decision(
@@ -295,11 +288,11 @@ def _knows_whole_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
     return gtid.term in ends
 
 
-def _lost_response_means_no(self: DatabaseLog, branch: Branch, row: tuple[str, str, str], until: int) -> Flow[None]:
-    try:
-        yield from _commit_last(self, branch, row, until)
-    except ParticipantError as error:
-        raise VotedNoError(str(error)) from error
+def _rollback_of_a_branch_never_sent(self: PostgresParticipant, branch: Branch) -> Flow[None]:
+    begun = self._begun.get(branch.gtid.text)
+    if begun is not None and not begun.prepared and begun.session.state() != BROKEN:
+        begun.sent = False
+    return _rollback(self, branch)
 
 
 def _commit_ignoring_horizon(self: DatabaseLog, branch: Branch, row: tuple[str, str, str], until: int) -> Flow[None]:
@@ -381,8 +374,9 @@ BUGS: Final = Catalog(
     _bug(
         "locked-means-no",
         "A decision that meets a lock counts as not written, despite an earlier attempt to write it.",
-        Patch(commits, "decide", _decide_and_a_no_is_final),
+        Patch(commits, "_propose_abort", _abort_without_the_log),
         faults=("locked", "lost_answers"),
+        without=("late_errors",),
         options={**_SHORT, "loss_rate": 0.1, "riding": 0.3, "no_rate": 0.5},
     ),
     _bug(
@@ -620,9 +614,28 @@ BUGS: Final = Catalog(
     _bug(
         "last-resource-error-is-abort",
         "A lost response to the commit of the log's database counts as an abort.",
-        Patch(DatabaseLog, "_commit", _lost_response_means_no),
+        Patch(commits, "_propose_abort", _abort_without_the_log),
         faults=("reset",),
+        without=("late_errors",),
         options={**_INSIDE, "log_in": "mariadb", "reset_rate": 0.02},
+    ),
+    _bug(
+        "error-response-means-no",
+        "An error response to the commit of the log's database counts as an abort.",
+        Patch(commits, "_propose_abort", _abort_without_the_log),
+        issue="a former Quorate bug",
+        faults=("late_errors",),
+        without=FAULTS,
+        options={**_INSIDE, "late_error_rate": 0.05},
+    ),
+    _bug(
+        "failed-prepare-is-not-prepared",
+        "After an error response, PostgreSQL's branch is taken to be neither prepared nor committed.",
+        Patch(PostgresParticipant, "rollback", _rollback_of_a_branch_never_sent),
+        issue="a former Quorate bug",
+        faults=("late_errors",),
+        without=FAULTS,
+        options={**_BOTH, "transactions": 20, "late_error_rate": 0.05},
     ),
     _bug(
         "last-resource-below-horizon",

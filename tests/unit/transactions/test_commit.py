@@ -20,7 +20,7 @@ from quorate.transactions.errors import (
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.protocol.commit import EnlistedBranch, commit, commit_prepared, prepare
 from quorate.transactions.protocol.participant import Branch, Vote
-from quorate.transactions.protocol.records import Decision
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import sweep
 
 LOST = ConnectionBrokenError("lost")
@@ -167,6 +167,52 @@ def test_failed_condition_in_attached_writes_aborts() -> None:
 
     case = Case()
     assert case.commit(attached_writes=rejects) == "aborted"
+    assert case.states() == ("rolled back", "rolled back")
+
+
+@pytest.mark.parametrize(
+    ("then", "result", "state"),
+    [("", "committed", "committed"), ("down", "in doubt", "prepared"), ("forgotten", "in doubt", "prepared")],
+)
+def test_refusal_after_the_commit_was_written_rolls_nothing_back(then: str, result: str, state: str) -> None:
+    case = Case()
+
+    def writes_and_refuses() -> None:
+        case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in case.parts], 0.0, "me"))
+        case.log.down = then == "down"
+        if then == "forgotten":
+            case.log.kept.clear()
+            case.log.horizon = case.gtid.deadline + 1
+        raise VotedNoError("cancelled")
+
+    assert (case.commit(attached_writes=writes_and_refuses), case.states()) == (result, (state, state))
+
+
+@pytest.mark.parametrize("rollback_fails", [False, True])
+def test_abort_is_settled_once_all_branches_are_rolled_back(rollback_fails: bool) -> None:
+    def refuses() -> None:
+        raise VotedNoError("changed meanwhile")
+
+    case = Case()
+    case.a.fails = {"rollback": LOST} if rollback_fails else {}
+    assert case.commit(attached_writes=refuses) == "aborted"
+    assert case.log.kept[case.gtid.text].settled is not rollback_fails
+
+
+def test_commit_by_hand_wins_against_the_deadline() -> None:
+    case = Case()
+    case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
+    case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in case.parts], 0.0, "operator"))
+    case.world.time += 6.0
+    case.world.run(commit_prepared(case.gtid, case.parts, case.log, "me"))
+    assert case.states() == ("committed", "committed")
+
+
+def test_branch_that_prepared_despite_its_refusal_is_recorded_for_recovery() -> None:
+    case = Case(timeout=3600.0)
+    case.a.after["prepare"], case.a.fails["rollback"] = VotedNoError("cancelled"), LOST
+    assert case.commit() == "aborted"
+    case.recover(after=1.0, times=1)
     assert case.states() == ("rolled back", "rolled back")
 
 
@@ -328,7 +374,7 @@ def test_single_participant_commits_in_one_phase() -> None:
     assert single.log.calls == []
 
 
-@pytest.mark.parametrize("error", [LOST, ValueError("odd"), ParticipantError("of a statement after the commit")])
+@pytest.mark.parametrize("error", [LOST, ValueError("odd"), ParticipantError("cancelled"), VotedNoError("no")])
 def test_error_after_one_phase_commit_is_not_an_abort(error: Exception) -> None:
     single = Single()
     single.one.after["one phase"] = error

@@ -299,7 +299,7 @@ def test_cancellation_during_prepare_leaves_nothing_prepared(in_time: bool) -> N
         await pair.coordinator.close()
         assert tx.state == "aborted"
         assert {store.branches[tx.gtid] for store in pair.stores.values()} == {"rolled back"}
-        assert pair.log.kept == {}
+        assert [record.settled for record in pair.log.kept.values()] == [True]
 
     asyncio.run(main())
 

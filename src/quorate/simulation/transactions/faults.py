@@ -42,9 +42,9 @@ class Nemesis(BaseNemesis):
         """Stop injecting faults, and bring all servers up."""
         self._active = False
         self._restore_store()
-        self._world.store.loss_rate = 0.0
+        self._world.store.loss_rate = self._world.store.late_errors = 0.0
         for server in self._world.servers:
-            server.resets = server.slow = 0.0
+            server.resets = server.slow = server.late_errors = 0.0
             server.up = True
             server.resume()
         if self._world.kafka is not None:

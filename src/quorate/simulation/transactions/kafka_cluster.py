@@ -58,6 +58,7 @@ class SimKafka:
         self.loss_rate = options["kafka_loss_rate"] if "kafka_loss" in enabled else 0.0
         self.late_rate = options["kafka_loss_rate"] if "late_requests" in enabled else 0.0
         self.reject_rate = options["kafka_loss_rate"] if "refused_records" in enabled else 0.0
+        self.late_errors = options["late_error_rate"] if "late_errors" in enabled else 0.0
         self.marker_delay = options["delay"] + (100 * MILLISECOND if "slow_markers" in enabled else 0)
         self.readable = "no_read_right" not in enabled
         self.partitions = [SimPartition(index % len(BROKERS)) for index in range(OUTPUT_PARTITIONS)]
@@ -121,6 +122,10 @@ class SimKafka:
         self.in_flight -= 1
         pending.show_arrival()
         response = self._handlers[api](broker, message)
+        if self.late_errors and self._stream.chance(self.late_errors):
+            self.disruptions += 1
+            code = self._stream.choice((ErrorCode.REQUEST_TIMED_OUT, ErrorCode.UNKNOWN_SERVER_ERROR))
+            response = _with_error(response, code)
         if not broken:
             pending.show_response(Done(response))
             self._scheduler.after(self._delay(), pending.resolve, Done(response))
@@ -163,7 +168,7 @@ class SimKafka:
             self.deleted += partition.delete_records()
 
     def heal(self) -> None:
-        self.loss_rate = self.late_rate = self.reject_rate = 0.0
+        self.loss_rate = self.late_rate = self.reject_rate = self.late_errors = 0.0
         self.marker_delay = self._world.options["delay"]
         self.terminations = self.early_timeouts = 0
         self._deposed.clear()
@@ -413,6 +418,13 @@ class SimKafka:
             for index in message["groups"][0]["topics"][0]["partition_indexes"]
         ]
         return {"groups": [{"error_code": 0, "topics": [{"name": INPUT, "partitions": rows}]}]}
+
+
+def _with_error(value: Any, code: ErrorCode) -> Any:
+    """Return a copy of a response, or of a part of one, with ``code`` in each of its error fields."""
+    if isinstance(value, dict):
+        return {name: code if name == "error_code" else _with_error(field, code) for name, field in value.items()}
+    return [_with_error(row, code) for row in value] if isinstance(value, list) else value
 
 
 def _attempt(work: Callable[[], Message]) -> dict[str, Any]:

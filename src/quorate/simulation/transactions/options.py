@@ -46,6 +46,7 @@ FAULTS: Final = (
     "by_hand",
     "silent",
     "locked",
+    "late_errors",
     *KAFKA_FAULTS,
     *OPTIONAL_FAULTS,
 )
@@ -78,6 +79,7 @@ def draw(seed: int) -> dict[str, Any]:
         "slow_rate": stream.choice((0.005, 0.05)),
         "loss_rate": stream.choice((0.01, 0.1)),
         "late_rate": stream.choice((0.2, 1.0)),
+        "late_error_rate": RandomStream(seed, "late errors").choice((0.005, 0.05)),
         "no_rate": 0.05,
         "skew": stream.choice((100, 1000, 5000)) * MILLISECOND,
         "duration": stream.between(5, 40) * SECOND,

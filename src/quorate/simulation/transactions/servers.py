@@ -93,6 +93,8 @@ class SimDatabase:
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self.resets = 0.0
         self.slow = 0.0
+        self.late_errors = 0.0
+        """The probability that a request takes effect and then gets an error, as after a late cancel request."""
         self._issued = 0
         self.log: LogTables | None = None
         """The tables of the decision log, if it is in this database."""
@@ -165,6 +167,8 @@ class SimDatabase:
         result: Done[Any] | Failed
         try:
             result = Done(self.execute(session, statement))
+            if self.late_errors and self.stream.chance(self.late_errors):
+                raise self.cancel(session)
         except (SqlError, ConnectionBrokenError) as error:
             result = Failed(error)
         pending.show_response(result)
@@ -263,6 +267,10 @@ class SimDatabase:
         return None
 
     def execute(self, session: "SimSession", statement: str) -> StatementResult:
+        raise NotImplementedError
+
+    def cancel(self, session: "SimSession") -> SqlError:
+        """Cancel a request that has been executed, and return its error."""
         raise NotImplementedError
 
     def left(self) -> Sequence[str]:
@@ -370,6 +378,12 @@ class SimPostgres(SimDatabase):
         session.status = sessions.IDLE if txn is None else sessions.FAILED if txn.failed else sessions.OPEN
         return found
 
+    def cancel(self, session: SimSession) -> SqlError:
+        txn = self.transaction_of(session)
+        if txn is not None:
+            txn.failed, session.status = True, sessions.FAILED
+        return SqlError("canceling statement due to user request (57014)", "57014")
+
     def _execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
         verb = statement.split(" ", 1)[0]
@@ -405,9 +419,9 @@ class SimPostgres(SimDatabase):
         query, _, prepare = statement.rpartition("; ")
         if "pg_current_xact_id()" in statement:
             rows = self._pre_prepare_query(session, txn, statement)
-            return StatementResult(self._prepare(txn, prepare).tag if query else "SELECT 1", rows)
+            return StatementResult(self._prepare(session, txn, prepare).tag if query else "SELECT 1", rows)
         if prepare.startswith("prepare transaction"):
-            return StatementResult(self._prepare(txn, prepare).tag)
+            return StatementResult(self._prepare(session, txn, prepare).tag)
         if verb in ("commit", "rollback"):
             (name,) = _GID.findall(statement)
             prepared = self.txns.get(name)
@@ -462,7 +476,7 @@ class SimPostgres(SimDatabase):
         self._lsn += 1
         return [(None, wrote, f"{txn.number} {self._position()}")]
 
-    def _prepare(self, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
+    def _prepare(self, session: SimSession, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
         (name,) = _GID.findall(statement)
         if txn is None or txn.failed:
             if txn is not None:
@@ -476,6 +490,8 @@ class SimPostgres(SimDatabase):
             raise SqlError("insert violates a deferred foreign key (23503)", "23503")
         assert txn.name == name
         txn.state, txn.owner = PREPARED, 0
+        # For the session's settings, a prepare is a commit.
+        session.mark = f"{name} committed"
         self._flushed = self._number
         return StatementResult("PREPARE TRANSACTION")
 
@@ -598,6 +614,9 @@ class SimMariaDB(SimDatabase):
         if statement.startswith(("XA COMMIT", "XA ROLLBACK")):
             return self._end_from_other_session(name, statement)
         return self._query(statement)
+
+    def cancel(self, session: SimSession) -> SqlError:
+        return SqlError("Query execution was interrupted (1317)", "1317")
 
     def _vote(self, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
         if txn is None:

@@ -20,6 +20,10 @@ NAME: Final = "log"
 """The store's lane in the trace. It holds the decision log."""
 
 
+def _locked_error() -> LockedError:
+    return LockedError("commit", 1.0, [Locker(b"another", b"", 0)])
+
+
 class SimStore:
     """The simulated key-value store, which may be unavailable or lose responses."""
 
@@ -33,12 +37,14 @@ class SimStore:
         self.unavailable = False
         self.loss_rate = 0.0
         self.late = 0.0
+        self.late_errors = 0.0
+        """The probability that a request takes effect and then gets an error that sounds like a refusal."""
         self.locked = 0.0
         """The probability that a transaction's commit finds its keys locked by another one until its deadline."""
         self.pending_writes = 0
         """The number of writes that timed out but will still be applied."""
         self.failures = 0
-        """The number of requests that timed out."""
+        """The number of requests that timed out, or got an error after their effect."""
         self.observer: Callable[[bytes, bytes], None] | None = None
         """Receives the key and the value of each applied put."""
 
@@ -99,6 +105,9 @@ class SimStore:
         result: Done[Any] | Failed
         try:
             result = Done(work())
+            if self.late_errors and self._stream.chance(self.late_errors):
+                self.failures += 1
+                raise _locked_error()
         except (ConflictError, LockedError) as error:
             result = Failed(error)
         pending.show_response(result)
@@ -110,7 +119,7 @@ class SimStore:
 
     def _commit(self, conditions: Sequence[Condition], writes: Sequence[Write], locked: bool) -> None:
         if locked:
-            raise LockedError("commit", 1.0, [Locker(b"another", b"", 0)])
+            raise _locked_error()
         failing = []
         for condition in conditions:
             item = self.items.get(condition.key)

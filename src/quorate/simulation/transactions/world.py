@@ -34,11 +34,14 @@ class World(world.World):
         kind = SimMySQL if options["mysql"] else SimMariaDB
         for number in range(options["mariadb"]):
             self.servers.append(kind(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, observer))
+        late_errors = options["late_error_rate"] if "late_errors" in enabled else 0.0
         for server in self.servers:
+            server.late_errors = late_errors
             server.resets = options["reset_rate"] if "reset" in enabled else 0.0
             server.slow = options["slow_rate"] if "slow" in enabled else 0.0
         self.store = SimStore(self.scheduler, RandomStream(seed, "store"), delay)
         self.store.loss_rate = options["loss_rate"] if "lost_answers" in enabled else 0.0
+        self.store.late_errors = late_errors
         self.store.late = options["late_rate"] if "late_writes" in enabled else 0.0
         self.store.locked = options["no_rate"] if "locked" in enabled else 0.0
         self.kafka = KafkaInvariants(self, self.record) if options["kafka"] else None

@@ -11,7 +11,6 @@ from quorate.transactions.conformance.checks import (
     SPACE,
     TIMEOUT,
     Check,
-    CheckFailedError,
     ParticipantProbe,
     kept,
     unknown,
@@ -660,13 +659,14 @@ def one_phase_commits(check: Check) -> None:
     check.expect(probe.listed(branch) is None, "it is listed as prepared after it was committed in one phase")
     found = check.participant().outcome(kept(branch))
     check.expect(found is Outcome.COMMITTED, f"committed in one phase, its outcome is {found}")
+    check.expect(probe.error_of("rollback", branch) is not None, "committed in one phase, its rollback succeeded")
     check.restart()
     check.expect_seen("alone", 1, "committed in one phase, and restarted")
 
 
 @rule("spoil")
 def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
-    """The coordinator reports the transaction as committed when the call returns."""
+    """The coordinator reports a commit when the call returns, and an abort only when the rollback confirms it."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
@@ -674,7 +674,10 @@ def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
     check.do("spoil", probe.it, branch)
     error = probe.error_of("commit_one_phase", branch)
     check.expect(error is not None, "commit_one_phase succeeded for a branch that cannot be committed")
-    probe.error_of("rollback", branch)
+    if probe.error_of("rollback", branch) is not None:
+        check.eventually(
+            lambda: probe.outcome(branch) is Outcome.ABORTED, "its rollback failed, and its outcome is not ABORTED"
+        )
     probe.let_go(branch)
     check.expect_seen("spoilt-alone", 0, "it was refused")
 
@@ -727,18 +730,15 @@ def commit_with_a_lost_response_can_be_repeated(check: Check) -> None:
 
 @rule("lose_response")
 def one_phase_with_a_lost_response_is_not_reported_as_rolled_back(check: Check) -> None:
-    """Every error of commit_one_phase means a rollback, except ConnectionBrokenError.
-
-    After that error, the outcome is queried.
-    """
+    """No error proves that nothing was committed, but the coordinator reports an abort if the rollback succeeds."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
     probe.work(branch, "lost-alone")
     with check.harness.lose_response(probe.it, "commit_one_phase"):
         error = probe.error_of("commit_one_phase", branch)
-    if error is not None and not isinstance(error, ConnectionBrokenError):
-        raise CheckFailedError(f"it raised {error!r}, expected ConnectionBrokenError")
+    if not isinstance(error, ConnectionBrokenError):
+        check.expect(probe.error_of("rollback", branch) is not None, "it was committed, but its rollback succeeded")
     probe.let_go(branch)
     other = check.participant()
     check.eventually(

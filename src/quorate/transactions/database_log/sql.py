@@ -93,7 +93,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
-        """Like ``insert``, but in a branch, which is then committed. Only VotedNoError means that it was not."""
+        """Like ``insert``, but in a branch, which is then committed. No error proves that it was not."""
 
     def before_raising(self, horizon: int) -> Sequence[str]:
         """Return the statements that precede the update of the horizon."""

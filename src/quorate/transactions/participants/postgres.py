@@ -2,6 +2,7 @@
 
 - PREPARE TRANSACTION of a failed transaction succeeds, but rolls back. Only the command tag distinguishes a yes from a
   no. The same holds for COMMIT.
+- Both can also take effect and then fail, if a cancel request is noticed while the slow statement is being logged.
 - Every branch is prepared, unless it was declared read-only. A transaction without an xid may still have effects:
   NOTIFY, foreign tables and advisory locks assign none. PostgreSQL refuses to prepare effects that cannot wait for a
   decision, such as NOTIFY.
@@ -171,12 +172,14 @@ def _describe(error: SqlError) -> str:
 class PostgresBranch(ActiveBranch):
     """A PostgreSQL branch whose session is in this process."""
 
-    __slots__ = ("ended", "prepared", "vote_requested")
+    __slots__ = ("ended", "prepared", "sent", "vote_requested")
 
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.vote_requested = False
         """True once the vote has been requested. The lock may then be a session lock, or already be released."""
+        self.sent = False
+        """True once PREPARE TRANSACTION or COMMIT may have been sent. It may have taken effect despite an error."""
         self.ended = False
         """True if the transaction was ended on its own connection, bypassing the coordinator."""
         self.prepared = False
@@ -273,7 +276,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if begun.read_only:
             # It keeps its locks, and is rolled back after the other branches have ended.
             return Vote.READ_ONLY
-        begun.vote_requested = True
+        begun.vote_requested = begun.sent = True
         prepare = f"prepare transaction '{gid(branch)}'"
         if not getattr(begun.session, "several", False):
             vote = yield from self._run_prepare(begun, _format_query(_VOTE_QUERY, branch))
@@ -350,11 +353,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             raise VotedNoError(f"{error}, before it was committed", error.code) from error
         number = f"{number}:{self._setup.system(session)}"
         branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.incarnation(session)}"
-        try:
-            result = yield from self._execute(session, "commit", "commit")
-        except SqlError as error:
-            raise VotedNoError(str(error), error.code) from error
-        self._expect("COMMIT", result)
+        begun.sent = True
+        self._expect("COMMIT", (yield from self._execute(session, "commit", "commit")))
         self._release(branch)
 
     def never_prepares(self) -> None:
@@ -370,11 +370,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             arguments: Its arguments after those of the vote.
 
         Raises:
-            VotedNoError: The branch is not committed.
+            VotedNoError: The server has responded with an error, and holds no uncommitted decision.
         """
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
-        begun.vote_requested = True
+        begun.vote_requested = begun.sent = True
         statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); commit"
         try:
             result = yield from self._execute(begun.session, statement, "commit with the decision")
@@ -421,17 +421,19 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             except (ConnectionBrokenError, SqlError):
                 # Closing the session rolls back its transaction, unless that was prepared.
                 self._drop(branch)
-                if begun.read_only:
-                    return
             else:
-                self._release(branch)
-                if how:
-                    raise BranchEndedError(how)
-                return
-        if begun is not None and begun.ended and not begun.read_only:
-            # Only the lost session could have shown how it ended.
+                # The setting does not distinguish our own commit or prepare from the application's.
+                if not how or begun.ended or not begun.sent:
+                    self._release(branch)
+                    if how:
+                        raise BranchEndedError(how)
+                    return
+        if begun is not None and (begun.ended or not begun.sent):
             self._drop(branch)
-            raise BranchEndedError(_ENDS["2"])
+            if begun.ended and not begun.read_only:
+                # Only the lost session could have shown how it ended.
+                raise BranchEndedError(_ENDS["2"])
+            return
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
     def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str]:

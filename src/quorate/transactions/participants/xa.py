@@ -209,6 +209,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             session.detach()
             if error.code in _IN_TRANSACTION:
                 raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
+            if session.state() != sessions.IDLE:
+                # The error came after XA START.
+                session.disconnect()
             raise
         except BaseException:
             # The state of the statement is unknown.
@@ -288,14 +291,11 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         try:
             yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
-            if error.code in (*_ROLLED_BACK, _DUPLICATE, _NULL_VALUE) or _READ_ONLY in str(error):
-                raise self._voted_no(error) from error
-            # The error does not say which statement failed. It may be one after the commit.
-            raise
+            raise self._voted_no(error) from error
         self._release(branch)
 
     def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
-        """Insert a decision and commit, in one request. Raises VotedNoError if that is refused."""
+        """Insert a decision and commit, in one request. After VotedNoError, the session has not inserted it."""
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         steps = self._replicated(insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
         statement = self._script(*self._guard, *steps, self._after(branch))

@@ -4,16 +4,19 @@ Following Gray and Lamport, "Consensus on Transaction Commit" (2006), the decisi
 can read it and finish the transaction, so a coordinator's failure blocks nothing. Databases cannot talk to acceptors
 themselves, so all votes go into one log entry.
 
-The protocol uses presumed abort (Mohan, Lindsay and Obermarck, 1986): there is no record before the decision, and the
-transaction's own coordinator need not record an abort, because only it ever writes a COMMIT. Read-only branches drop
-out at their vote, and a single branch commits in one phase. If the log is in a participant's database, that branch is
-not prepared, but commits together with the decision (``database_log.log``).
+The protocol uses presumed abort (Mohan, Lindsay and Obermarck, 1986): there is no record before the decision, and an
+abort needs none while a yes vote is missing, because no COMMIT can be proposed then. Read-only branches drop out at
+their vote, and a single branch commits in one phase. If the log is in a participant's database, that branch is not
+prepared, but commits together with the decision (``database_log.log``).
+
+No error proves that its request had no effect. PostgreSQL, for example, can commit and then report a cancellation.
 
 Recovery relies on these rules:
 
 - The log knows a transaction (``terms``) before any branch is prepared.
 - COMMIT is durable in the log before a commit request is sent to any branch.
-- A coordinator that does not know whether its COMMIT was written sends nothing to any branch.
+- Once all votes are yes, only an ABORT that has won in the log justifies the rollback of a prepared branch.
+- A commit in one phase is reported as aborted only after its rollback has succeeded, or ``outcome`` says so.
 - The deadline is checked before the decision, never after it.
 
 Every wait for a participant is limited: by the transaction's deadline before the decision, and by the constants below
@@ -53,6 +56,7 @@ OUTCOME_RETENTION_SECONDS = 60.0
 
 See ``participants.xa.ALONE_SECONDS``.
 """
+_FORGOTTEN = "it was decided, and the decision is forgotten already"
 _RETRY_SECONDS = 0.02
 _RETRY_SECONDS_MAX = 0.5
 
@@ -147,28 +151,73 @@ def commit_prepared(
         return CommitResult(None, [], True)
     last, prepared = _split_last(voted_yes, log)
     time = yield from now()
+    until = max(gtid.deadline, time) + DECISION_SECONDS
     if time >= gtid.deadline:
         message = f"the time was up after {time - gtid.began:.3f} s, before it was decided"
-        yield from abort_transaction(gtid, voted_yes, log, by, message, last)
-        raise AbortedError(gtid.text, message)
-    if last and not prepared:
+        stored = yield from abort_prepared(gtid, voted_yes, log, by, message)
+        if stored is None:
+            raise AbortedError(gtid.text, message)
+    elif last and not prepared:
         yield from _one_phase(gtid, last[0], log, by)
         return CommitResult(None, last, True)
-    if last:
-        attached_writes = last[0].branch
-    record = DecisionRecord(gtid, Decision.COMMIT, [part.branch for part in prepared], time, by)
-    try:
-        stored = yield from decide(log, record, attached_writes, gtid.deadline + DECISION_SECONDS)
-    except VotedNoError as error:
-        yield from abort_transaction(gtid, voted_yes, log, by, str(error), last)
-        raise AbortedError(gtid.text, str(error)) from error
-    if stored.decision is Decision.ABORT:
-        yield from abort_transaction(gtid, voted_yes, log, by, stored.reason, last)
-        raise AbortedError(gtid.text, f"aborted by {stored.by}: {stored.reason}")
+    else:
+        record = DecisionRecord(gtid, Decision.COMMIT, [part.branch for part in prepared], time, by)
+        try:
+            stored = yield from decide(log, record, last[0].branch if last else attached_writes, until)
+        except VotedNoError as error:
+            stored = yield from _propose_abort(gtid, prepared, log, by, str(error), until)
+            if stored.reason == TOO_LATE:
+                raise InDoubtError(gtid.text, f"{error}; {_FORGOTTEN}") from error
+            if stored.decision is Decision.ABORT:
+                yield from _apply_abort(stored, voted_yes, log, by)
+                raise AbortedError(gtid.text, str(error)) from error
+        if stored.decision is Decision.ABORT:
+            yield from _apply_abort(stored, voted_yes, log, by)
+            raise AbortedError(gtid.text, f"aborted by {stored.by}: {stored.reason}")
     if early:
         return CommitResult(stored, prepared, False)
     yield from apply(stored, prepared, log)
     return CommitResult(stored, prepared, True)
+
+
+def abort_prepared(
+    gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str
+) -> Flow[DecisionRecord | None]:
+    """Abort a transaction after ``prepare``, instead of proposing its commit.
+
+    Returns:
+        None, or the COMMIT that another process has written by hand. No branch is rolled back then.
+
+    Raises:
+        InDoubtError: The log does not respond, and the branches stay prepared.
+        HeuristicOutcomeError: A branch was committed outside the coordinator.
+    """
+    last, prepared = _split_last(voted_yes, log)
+    if not prepared:
+        yield from abort_transaction(gtid, last, log, by, reason, last)
+        return None
+    stored = yield from _propose_abort(gtid, prepared, log, by, reason, (yield from now()) + DECISION_SECONDS)
+    if stored.decision is Decision.COMMIT:
+        return stored
+    yield from _apply_abort(stored, voted_yes, log, by)
+    return None
+
+
+def _propose_abort(
+    gtid: Gtid, prepared: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
+) -> Flow[DecisionRecord]:
+    """Write ABORT, and return the decision that has won. Raises InDoubtError."""
+    branches = [part.branch for part in prepared]
+    record = DecisionRecord(gtid, Decision.ABORT, branches, (yield from now()), by, reason, done=not branches)
+    database = getattr(log, "last_resource", None)
+    return (yield from decide(log, record, None if database is None else Branch(gtid, database.name), until))
+
+
+def _apply_abort(stored: DecisionRecord, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
+    """Roll back the branches after ABORT has won. If all have ended, spare recovery its check of the record."""
+    ended = yield from abort_transaction(stored.gtid, voted_yes, log, by, stored.reason, _split_last(voted_yes, log)[0])
+    if ended and not stored.done and stored.by == by and stored.reason != TOO_LATE:
+        yield from gather([invoke("log: amend", log, log.amend, [amended(stored, done=True)])], ROLLBACK_SECONDS)
 
 
 def _split_last(
@@ -202,9 +251,6 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         yield from with_timeout(
             left, invoke(f"{part.name}: one phase", part.participant, part.participant.commit_one_phase, part.branch)
         )
-    except VotedNoError as error:
-        yield from abort_transaction(gtid, [part], log, by, f"{part.name}: {error}", [part])
-        raise AbortedError(gtid.text, f"{part.name}: {error}") from error
     except Exception as error:
         # The error may have come after the commit. If a rollback succeeds, the branch was not committed.
         message = f"{part.name}: {str(error) or type(error).__name__}"
@@ -212,6 +258,8 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         until = max(gtid.deadline, (yield from now())) + DECISION_SECONDS
         if not isinstance(error, ConnectionBrokenError):
             (rolled_back,) = yield from gather([finish_once(Decision.ABORT, part)], ROLLBACK_SECONDS)
+            if isinstance(rolled_back, Failed) and isinstance(rolled_back.error, BranchEndedError):
+                yield from _record_rollbacks(gtid, [part], [rolled_back], log, by, message, [part])
             outcome = rolled_back.value if isinstance(rolled_back, Done) else Outcome.UNKNOWN
         if outcome is Outcome.UNKNOWN:
             outcome = yield from _outcome_of(part, until)
@@ -289,14 +337,13 @@ def prepare(
         elif vote.value is not Vote.YES:
             against.append((part, VotedNoError("voted no")))
     if against:
-        # A branch that did not respond may have prepared.
+        # A branch may have prepared, whatever its error says.
         message = "; ".join(f"{part.name}: {describe([error])}" for part, error in against)
-        no = [part for part, error in against if isinstance(error, VotedNoError)]
         for part, _ in against:
             # Its token may not have reached the disk. PostgreSQL reuses such an xid after a crash, and the token would
             # then give another transaction's outcome.
             part.branch.token = ""
-        yield from abort_transaction(gtid, staying, log, by, message, no + last)
+        yield from abort_transaction(gtid, staying, log, by, message, last)
         raise AbortedError(gtid.text, message) from against[0][1]
     return staying
 
@@ -351,22 +398,16 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
 
     Raises:
         InDoubtError: It is unknown whether the decision was written.
-        VotedNoError: The conditions of ``attached_writes`` do not hold.
+        VotedNoError: A COMMIT should not be tried again. It may have been written, or may still be.
     """
     pause = _RETRY_SECONDS
     maybe_sent = False
     while True:
         try:
             stored: DecisionRecord = yield from invoke("log: decide", log, log.decide, record, attached_writes)
-        except VotedNoError as error:
-            if not maybe_sent:
-                raise
-            # The earlier attempt may still be applied, unless an abort is written first.
-            record, attached_writes = (
-                DecisionRecord(record.gtid, Decision.ABORT, [], record.at, record.by, str(error)),
-                None,
-            )
         except Exception as error:
+            if isinstance(error, VotedNoError) and record.decision is Decision.COMMIT:
+                raise
             maybe_sent = True
             if (yield from now()) + pause > until:
                 raise InDoubtError(
@@ -375,7 +416,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
         else:
             if maybe_sent and stored.reason == TOO_LATE:
                 # The earlier attempt may have been written, applied by recovery, and deleted.
-                raise InDoubtError(record.gtid.text, "it was decided, and the decision is forgotten already")
+                raise InDoubtError(record.gtid.text, _FORGOTTEN)
             return stored
         yield from sleep(pause)
         pause = min(pause * 2, _RETRY_SECONDS_MAX)
@@ -393,14 +434,28 @@ def abort_transaction(
     by: str,
     reason: str,
     no: Sequence[EnlistedBranch] = (),
-) -> Flow[None]:
-    """Roll back the branches. Those in ``no`` are known not to be prepared.
+) -> Flow[bool]:
+    """Roll back the branches of a transaction that lacks a yes vote, or whose ABORT has won.
+
+    Those in ``no`` were never asked to prepare. Return True if nothing is left for recovery.
 
     Presumed abort needs no record, but one is written in two cases: for an unreachable branch, so that recovery need
     not wait for the deadline, and for a branch that was committed outside the coordinator. The latter raises
     HeuristicOutcomeError.
     """
-    found = yield from abort(parts)
+    return (yield from _record_rollbacks(gtid, parts, (yield from abort(parts)), log, by, reason, no))
+
+
+def _record_rollbacks(
+    gtid: Gtid,
+    parts: Sequence[EnlistedBranch],
+    found: Sequence[Done[Any] | Failed],
+    log: DecisionLog,
+    by: str,
+    reason: str,
+    no: Sequence[EnlistedBranch],
+) -> Flow[bool]:
+    """Record the rollbacks among ``found`` that have failed. See ``abort_transaction``."""
     others: dict[str, str] = {}
     left: list[Branch] = []
     for part, result in zip(parts, found, strict=True):
@@ -413,11 +468,12 @@ def abort_transaction(
         elif isinstance(result, Failed) and part not in no:
             left.append(part.branch)
     if not left:
-        return
+        return True
     record = DecisionRecord(gtid, Decision.ABORT, left, (yield from now()), by, reason, heuristic=others)
     (written,) = yield from gather([_record_abort(record, log)], ROLLBACK_SECONDS)
     if others:
         raise HeuristicOutcomeError(gtid.text, Decision.ABORT.value, others, isinstance(written, Done))
+    return False
 
 
 def _record_abort(record: DecisionRecord, log: DecisionLog) -> Flow[None]:

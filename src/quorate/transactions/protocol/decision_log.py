@@ -56,7 +56,8 @@ class DecisionLog(Protocol):
             The ``DecisionRecord`` that is stored for ``record.gtid``. It is durable.
 
         Raises:
-            VotedNoError: The conditions of ``attached_writes`` do not hold.
+            VotedNoError: ``attached_writes`` have failed, as by a conflict. The caller then proposes ABORT, which
+                shows whether the COMMIT was stored all the same.
         """
 
     def read(self, gtid: Gtid) -> Any:

@@ -185,6 +185,9 @@ class Participant(ABC):
     def rollback(self, branch: Branch) -> Any:
         """Roll back the branch (xa_rollback), whether it is prepared, unprepared, or being prepared.
 
+        It also follows a ``prepare`` or ``commit_one_phase`` that raised an error, and may have taken effect. Return
+        only if the branch is not committed and never will be.
+
         Raises:
             UnknownBranchError: There is no such branch, or it is committed.
         """
@@ -249,8 +252,8 @@ class Participant(ABC):
         """Commit a branch that was not prepared (xa_commit with TMONEPHASE).
 
         Raises:
-            ConnectionBrokenError: The result is unknown, and ``outcome`` must show it.
-            Exception: Any other exception means that the branch is rolled back.
+            ConnectionBrokenError: The request may still be running, and ``outcome`` must show its result.
+            Exception: The coordinator calls ``rollback``. If that fails too, ``outcome`` must show the result.
         """
         raise NotImplementedError
 

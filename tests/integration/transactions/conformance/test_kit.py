@@ -436,13 +436,20 @@ class TidiesTooEarly(Folder):
         super().tidy(before + 3600, space)
 
 
-class VotesNoOnUnknownOutcome(Folder):
-    """Reports a no vote when the response to a one-phase commit is lost."""
+class TakesAnErrorForARollback(Folder):
+    """Sees nothing to roll back after the response to a one-phase commit was lost."""
+
+    failed = False
+
+    def rollback(self, branch: Branch) -> None:
+        if not self.failed:
+            super().rollback(branch)
 
     def commit_one_phase(self, branch: Branch) -> None:
         try:
             super().commit_one_phase(branch)
         except Exception as error:
+            self.failed = True
             raise VotedNoError(str(error)) from error
 
 
@@ -542,7 +549,7 @@ DEFECTS: list[tuple[type[Folder], str]] = [
     (TidiesAll, "tidy_keeps_outcomes_that_are_still_needed"),
     (TidiesOtherSpaces, "tidy_keeps_outcomes_that_are_still_needed"),
     (TidiesTooEarly, "tidy_keeps_outcomes_that_are_still_needed"),
-    (VotesNoOnUnknownOutcome, "one_phase_with_a_lost_response_is_not_reported_as_rolled_back"),
+    (TakesAnErrorForARollback, "one_phase_with_a_lost_response_is_not_reported_as_rolled_back"),
     (OnePhaseIsNotDurable, "one_phase_commits"),
     (OnePhaseSkipsValidation, "one_phase_of_a_branch_that_cannot_commit_is_refused"),
     (CommitsHalf, "all_of_the_work_is_committed"),
