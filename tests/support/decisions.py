@@ -11,8 +11,7 @@ from quorate.transactions.protocol.records import DecisionRecord
 
 def drop_database_logs(bank: Bank) -> None:
     """Remove the decision logs inside the bank's databases."""
-    bank.pg_run("drop table if exists quorate_decisions, quorate_registers; drop sequence if exists quorate_horizon")
-    bank.pg_run("drop function if exists quorate_decide")
+    bank.pg_run("drop schema if exists quorate cascade")
     bank.my_run("drop table if exists quorate_decisions, quorate_registers")
 
 

@@ -142,6 +142,8 @@ class Engine:
         participant.open(self.asynchronous)
         if isinstance(participant, LogBackedParticipant):
             participant.use_log(self.log, self.space)
+        if isinstance(self.log, DatabaseLog) and participant is not self.log.last_resource:
+            participant.keep_witnesses()
         self.participants[name] = participant
         if isinstance(participant, DatabaseParticipant) and participant.max_open and name not in self.pools:
             most = participant.max_open
@@ -283,7 +285,8 @@ class Engine:
         began, key = time.time(), object()
         released = self.sweeps[key] = set()
         try:
-            keep = self.keep if (yield from self._restore_lost_commits()) else math.inf
+            uncompared = yield from self._restore_lost_commits()
+            keep = math.inf if uncompared else self.keep
             report = yield from sweep(
                 self.participants, self.log, self.space, self.by, keep=keep, released=released, clock=self._clock
             )
@@ -292,6 +295,8 @@ class Engine:
             raise
         finally:
             self.sweeps.pop(key, None)
+        for name, why in uncompared.items():
+            report.unreachable.setdefault(name, f"its commits cannot be compared with the decision log: {why}")
         # Databases on the same server list each other's branches too.
         report.foreign = [
             (participant, name)
@@ -328,16 +333,12 @@ class Engine:
             log.warning("recovery cannot reach %s: %s", participant, why, extra={"participant": participant})
         return report
 
-    def _restore_lost_commits(self) -> Flow[bool]:
-        """Look for commits that the log's database has lost. Return False if the evidence must be kept for later."""
-        if self._losses is not None:
-            yield from self._losses.own_commits()
-            try:
-                yield from self._losses.witnesses(self.participants, self.by)
-            except QuorateError as error:
-                log.warning("the decision log cannot be compared with the participants now: %s", error)
-                return False
-        return True
+    def _restore_lost_commits(self) -> Flow[dict[str, str]]:
+        """Look for commits that the log's database has lost. Return the errors of the participants that prevent it."""
+        if self._losses is None:
+            return {}
+        yield from self._losses.own_commits()
+        return (yield from self._losses.witnesses(self.participants, self.by))
 
     def _clock(self) -> Flow[float]:
         """Return a time that all responding databases have about reached, or 0 if none of them responds."""

@@ -15,7 +15,7 @@ background thread runs the recovery sweeps and the bookkeeping after commits.
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import TracebackType
@@ -26,6 +26,7 @@ from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
+from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
@@ -233,6 +234,23 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             QuorateError: The decision log is unavailable.
         """
         return self.executor.run(self.engine.sweep_now())
+
+    def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> list[str]:
+        """Close heuristic outcomes after their data is checked or repaired, as ``txn resolve --acknowledge`` does.
+
+        Args:
+            transactions: The ids, such as those in ``sweep().unresolved``, or None for all that wait for an operator.
+            reason: A note that is kept with each decision.
+
+        Returns:
+            The ids of the transactions that were closed.
+
+        Raises:
+            UsageError: A transaction is unknown, still prepared, or has nothing to acknowledge. None is closed then.
+            QuorateError: The log or a participant is unavailable.
+        """
+        operator = Operator(self.engine.participants, self.engine.log, self.engine.space, self.engine.by)
+        return [record.gtid.text for record in self.executor.run(operator.acknowledge(transactions, reason))]
 
     def doctor(self) -> Diagnosis:
         """Check the replication, timeouts, pooler and privileges of each participant, as ``quorate txn doctor`` does.

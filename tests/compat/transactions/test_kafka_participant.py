@@ -428,7 +428,7 @@ def test_unknown_outcome_stays_unknown_after_it_is_acknowledged(shop: Shop, monk
     sweep(shop)
     other = shop.coordinator()
     operator = Operator(other.engine.participants, other.engine.log, shop.topic, "operator")
-    other.executor.run(operator.acknowledge(operator.gtid(tx.gtid), "the event has arrived"))
+    other.executor.run(operator.acknowledge([tx.gtid], "the event has arrived"))
     sweep(shop)
     (branch,) = other.executor.run(operator.examine(operator.gtid(tx.gtid), locks=True)).branches
     assert (branch.outcome, branch.entry) == (Outcome.UNKNOWN, None)

@@ -162,7 +162,7 @@ def test_transactions_in_every_phase(
         operator = Operator(engine.participants, engine.log, engine.space, "operator")
         for gtid in damaged:
             database.query(f"insert into ledger values ('{gtid}', -7)")
-            coordinator.executor.run(operator.acknowledge(operator.gtid(gtid), "booked again"))
+            coordinator.executor.run(operator.acknowledge([gtid], "booked again"))
         assert not coordinator.sweep().unresolved
 
 

@@ -14,8 +14,7 @@ from tests.support.databases import Postgres as Server
 from quorate import transactions
 from quorate.errors import QuorateError
 from quorate.transactions import Postgres
-from quorate.transactions.admin.operator import Operator
-from quorate.transactions.database_log.losses import LOST, PERHAPS_LOST
+from quorate.transactions.database_log.losses import MISSING
 from quorate.transactions.sync import Coordinator
 
 NO_SLOTS = {"max_prepared_transactions": "0"}
@@ -45,7 +44,7 @@ def test_lost_commits_are_reported(bank: Bank, tmp_path: Path, caplog: pytest.Lo
                 early.sweep()
                 move(early)
         with Standby(tmp_path / "standby", primary) as standby, coordinator("lives", primary, standby) as living:
-            with coordinator("dies", standby) as misled, pytest.raises(QuorateError, match="read only"):
+            with coordinator("dies", standby) as misled, pytest.raises(QuorateError, match="expected the primary"):
                 misled.sweep()
             standby.stop()
             with coordinator("dies", primary) as dying:
@@ -55,14 +54,13 @@ def test_lost_commits_are_reported(bank: Bank, tmp_path: Path, caplog: pytest.Lo
             standby.start()
             assert Bank(standby, bank.mariadb).pg_run("select pg_promote()") == [(True,)]
 
-            assert living.sweep().unresolved == [(remembered, "orders", LOST)]
+            assert living.sweep().unresolved == [(remembered, "orders", MISSING)]
             with coordinator("dies", standby) as fresh:
-                assert fresh.sweep().unresolved == [(witnessed, "orders", PERHAPS_LOST)]
-                operator = Operator(fresh.engine.participants, fresh.engine.log, "dies", "operator")
-                fresh.executor.run(operator.acknowledge(operator.gtid(witnessed), "entered the order again"))
+                assert fresh.sweep().unresolved == [(witnessed, "orders", MISSING)]
+                assert fresh.acknowledge(None, "entered the order again") == [witnessed]
                 move(fresh)
                 assert fresh.sweep().unresolved == []
-    reported = [vars(line)["gtid"] for line in caplog.records if "has lost it" in line.message]
+    reported = [vars(line)["gtid"] for line in caplog.records if "decision was missing" in line.message]
     assert reported == [remembered, witnessed]
 
 

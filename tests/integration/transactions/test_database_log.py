@@ -9,7 +9,6 @@ from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 import asyncpg
-import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy.orm import Session
@@ -19,10 +18,9 @@ from tests.support.decisions import drop_database_logs, stored_records
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
-from quorate.transactions.admin.operator import Operator
-from quorate.transactions.database_log.losses import LOST, PERHAPS_LOST, LossCheck
+from quorate.transactions.database_log.losses import MISSING, LossCheck
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, InDoubtError
+from quorate.transactions.errors import AbortedError, ConnectionBrokenError, InDoubtError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.commit import decide
@@ -188,8 +186,9 @@ def test_lost_commit_is_resolved_from_the_row(
 
 
 def seem_restarted(bank: Bank) -> None:
-    """Change the server's identity in the register, whose value begins with ``["``."""
-    bank.pg_run("update quorate_registers set value = overlay(value placing 'x' from 3) where name like '%/server'")
+    """Change the server's incarnation in the register."""
+    changed = "replace(encode(value, 'escape'), '\"incarnation\": \"', '\"incarnation\": \"x')::bytea"
+    bank.pg_run(f"update quorate.quorate_registers set value = {changed} where name like '%/server'")
 
 
 def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> None:
@@ -199,11 +198,11 @@ def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> 
         with coordinator.transaction() as tx:
             move(tx)
         (record,) = stored_records(coordinator)
-        bank.pg_run("delete from quorate_decisions")
+        bank.pg_run("delete from quorate.quorate_decisions")
         seem_restarted(bank)
-        assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
+        assert other.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
         coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
-        assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
+        assert other.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
 
 
 @pytest.mark.parametrize(
@@ -217,14 +216,14 @@ def test_coordinator_restores_its_commit_that_the_log_has_lost(
         with coordinator.transaction() as tx:
             run(tx.enlist("orders", read_only=not took_part), OUT if took_part else "select 1")
             run(tx.enlist("stock"), IN)
-        bank.pg_run("delete from quorate_decisions")
+        bank.pg_run("delete from quorate.quorate_decisions")
         if aborted:
             assert abort(coordinator, tx.gtid).decision is Decision.ABORT
         check = LossCheck(coordinator.engine.log, coordinator.engine.space)
         assert [gtid.text for gtid in coordinator.executor.run(check.own_commits())] == [tx.gtid]
         (record,) = stored_records(coordinator)
         assert record.decision is (Decision.ABORT if aborted else Decision.COMMIT)
-        assert record.heuristic == ({"orders": LOST} if lost else {})
+        assert record.heuristic == ({"orders": MISSING} if lost else {})
         assert coordinator.executor.run(check.own_commits()) == []
 
 
@@ -234,10 +233,10 @@ def test_late_note_of_the_coordinator_does_not_replace_an_abort(bank: Bank) -> N
         with coordinator.transaction() as tx:
             move(tx)
         (record,) = stored_records(coordinator)
-        bank.pg_run("delete from quorate_decisions")
+        bank.pg_run("delete from quorate.quorate_decisions")
         abort(coordinator, tx.gtid)
         coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
-        assert coordinator.sweep().unresolved == [(tx.gtid, "orders", LOST)]
+        assert coordinator.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
         assert stored_records(coordinator)[0].decision is Decision.ABORT
 
 
@@ -255,7 +254,7 @@ def test_emptied_log_is_an_error_and_is_then_set_up_again(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator:
         log = coordinator.engine.log
         coordinator.executor.run(log.horizon())
-        bank.pg_run("delete from quorate_registers")
+        bank.pg_run("delete from quorate.quorate_registers")
         with pytest.raises(QuorateError, match="orders: the decision log was emptied"):
             coordinator.executor.run(log.horizon())
         assert coordinator.executor.run(log.horizon()) < 1
@@ -266,7 +265,7 @@ def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> 
         for _ in range(2):
             with coordinator.transaction() as tx:
                 move(tx)
-        bank.pg_run(f"update quorate_decisions set record = '{{}}' where gtid = '{tx.gtid}'")
+        bank.pg_run(f"update quorate.quorate_decisions set record = '{{}}' where gtid = '{tx.gtid}'")
         assert len(stored_records(coordinator)) == 1
         assert [line.partition(":")[0] for line in coordinator.engine.log.unreadable] == [tx.gtid]
 
@@ -281,8 +280,7 @@ def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) 
         coordinator.executor.run(engine.participants["stock"].commit(tx._txn.parts[1].branch))
         with pytest.raises(QuorateError, match="decided to abort, but stock committed"):
             tx.rollback()
-        operator = Operator(engine.participants, engine.log, engine.space, "operator")
-        coordinator.executor.run(operator.acknowledge(operator.gtid(tx.gtid), "repaired"))
+        coordinator.acknowledge([tx.gtid], "repaired")
         seem_restarted(bank)
         assert coordinator.sweep().unresolved == []
 
@@ -355,20 +353,70 @@ def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
     bank.check(moved=0)
 
 
-def test_missing_privilege_is_reported_with_the_statements_that_help(bank: Bank) -> None:
-    bank.pg_run("create role limited login")
-    conninfo = psycopg.conninfo.make_conninfo(bank.postgres.conninfo, user="limited")
-    try:
-        with (
-            closing(Coordinator(transactions.Postgres("orders", conninfo), sweep_every=None)) as coordinator,
-            pytest.raises(ConfigurationError, match="cannot be created or used") as raised,
-        ):
-            coordinator.start()
-        bank.pg_run(str(raised.value).partition("run: ")[2].replace("USER", "limited"))
-        with Coordinator(transactions.Postgres("orders", conninfo), sweep_every=None) as coordinator:
-            coordinator.executor.run(coordinator.engine.log.forget([], 1.0))
-    finally:
-        bank.pg_run("drop owned by limited; drop role limited")
+@HOMES
+def test_emptied_table_is_reported_as_missing_decisions_and_acknowledged_at_once(
+    bank: Bank, home: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        gtids = []
+        for _ in range(3):
+            with coordinator.transaction() as tx:
+                move(tx)
+            gtids.append(tx.gtid)
+        (bank.pg_run if home == "orders" else bank.my_run)(f"truncate {coordinator.engine.log._sql.decisions}")
+        assert sorted(coordinator.sweep().unresolved) == [(gtid, home, MISSING) for gtid in sorted(gtids)]
+        assert caplog.text.count(f"its decision was missing from {home}; its changes there are lost only after") == 3
+        assert coordinator.acknowledge(gtids[:1], "intact") == gtids[:1]
+        with pytest.raises(UsageError, match="already"):
+            coordinator.acknowledge(gtids[::-1], "intact")
+        assert sorted(coordinator.acknowledge(None, "intact")) == sorted(gtids[1:])
+        assert coordinator.sweep().unresolved == []
+    bank.check(moved=21)
+
+
+def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> None:
+    """Its coordinator had the decision from the old primary. No sweep has preceded the failover."""
+    with coordinator_in(bank, "stock") as old, coordinator_in(bank, "stock") as new:
+        tx = old.transaction()
+        move(tx)
+        ended = old.executor.run(tx._txn.decide())
+        old.engine.log.commits.clear()
+        bank.my_run("delete from quorate_decisions")
+        old.executor.run(new.engine._losses.witnesses(new.engine.participants, "new"))
+        old.executor.run(tx._txn.apply(ended))
+        tx._txn.return_sessions()
+        assert new.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
+
+
+def test_sweep_that_cannot_read_the_witnesses_says_so_and_is_repeated(bank: Bank) -> None:
+    with coordinator_in(bank, "stock") as coordinator:
+        with coordinator.transaction() as tx:
+            move(tx)
+        coordinator.engine.log.commits.clear()
+        bank.my_run("delete from quorate_decisions")
+        with coordinator_in(bank, "stock") as partial:
+            del partial.engine.participants["orders"]
+            assert partial.sweep().unresolved == []
+        bank.pg_run("alter table quorate.quorate_txn rename gtid to other")
+        assert list(coordinator.sweep().unreachable) == ["orders"]
+        bank.pg_run("alter table quorate.quorate_txn rename other to gtid")
+        assert coordinator.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
+
+
+def test_witness_rows_of_postgres(bank: Bank) -> None:
+    """A branch that has made itself read only inserts none. A sweep creates a table that is gone."""
+    with coordinator_in(bank, "stock") as coordinator:
+        bank.pg_run("drop schema quorate cascade")
+        assert coordinator.sweep().unreachable == {}
+        with coordinator.transaction() as reading:
+            run(reading.enlist("orders"), "set transaction read only")
+            run(reading.enlist("stock"), "update accounts set balance = balance where id = 1")
+        with coordinator.transaction() as tx:
+            move(tx)
+        orders, gtid = coordinator.engine.participants["orders"], tx._txn.gtid
+        for before, space, left in ((0, "default", 1), (1, "other", 1), (1, "default", 0)):
+            coordinator.executor.run(orders.tidy(gtid.deadline + before, space))
+            assert bank.pg_run("select gtid from quorate.quorate_txn") == [(tx.gtid,)] * left
 
 
 def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> None:
@@ -379,7 +427,7 @@ def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> No
     )
     with Coordinator.from_file(file, sweep_every=None) as coordinator:
         assert coordinator.sweep().unreachable == {}
-    assert bank.pg_run("select name from quorate_registers where name like '%horizon'") == [
+    assert bank.pg_run("select name from quorate.quorate_registers where name like '%horizon'") == [
         ("shop/quorate-log/horizon",)
     ]
 

@@ -6,7 +6,9 @@ The drivers are psycopg and mysqlclient. PyMySQL replaces mysqlclient if that is
 import asyncio
 import contextlib
 import importlib.util
+import io
 import re
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +20,7 @@ import django
 import pymysql
 import pytest
 from django.conf import settings
+from django.core.management import call_command
 from django.db import DatabaseError, IntegrityError, close_old_connections, connection, connections, models, transaction
 from django.db.transaction import TransactionManagementError
 from django.http import HttpResponse
@@ -26,6 +29,7 @@ from django.urls import path
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import ON_MYSQL
+from tests.support.decisions import drop_database_logs
 from tests.support.processes import free_ports
 
 from quorate import transactions
@@ -133,8 +137,7 @@ def enlist(tx: Any) -> None:
     tx.enlist(connections["stock"])
 
 
-def test_documentation_example(shop: tuple[Any, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
+def test_documentation_example(shop: tuple[Any, Any], bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []
     names = snippets.run("transactions/django.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append)
@@ -144,6 +147,67 @@ def test_documentation_example(shop: tuple[Any, Any], tmp_path: Path, monkeypatc
             names["sell"]("apples", 8)
     assert notified == ["apples"]
     assert sold(shop) == ({"apples": 3}, 7)
+
+    # Django's commands leave Quorate's tables alone.
+    def output_of(*command: str) -> str:
+        call_command(*command, stdout=(output := io.StringIO()))
+        return output.getvalue()
+
+    assert output_of("makemigrations", "--dry-run") == "No changes detected\n"
+    assert "quorate" not in output_of("inspectdb")
+    assert "managed = False\n        db_table = 'quorate_txn'" in output_of("inspectdb", "--database=stock")
+    for alias in ("default", "stock"):
+        output_of("flush", "--no-input", f"--database={alias}")
+    assert bank.pg_run("select count(*) from quorate.quorate_decisions") == [(1,)]
+    assert bank.my_run("select 1 from quorate_txn limit 1")
+    drop_database_logs(bank)
+
+
+_VIEWS = """
+from django.db import models
+
+class Order(models.Model):
+    item, amount = models.CharField(max_length=20), models.IntegerField()
+
+class Item(models.Model):
+    name, left = models.CharField(max_length=20), models.IntegerField()
+
+tell = print
+"""
+_TESTS = """
+from unittest import mock
+from django.test import TransactionTestCase
+from shop.views import *
+{}
+    def test_first(self):
+        Item.objects.using("stock").create(name="apples", left=10)
+        sell("apples", 3)
+        assert (Order.objects.count(), Item.objects.using("stock").get().left) == (1, 7)
+
+    test_after_a_flush = test_first
+"""
+
+
+@pytest.mark.soak
+def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path) -> None:
+    """The role is no superuser, and owns the test databases. Both are PostgreSQL."""
+    server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
+    databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock")}
+    page = "transactions/django.md"
+    (tmp_path / "shop").mkdir()
+    for name, text in {
+        "settings.py": f"DATABASES = {databases!r}; INSTALLED_APPS = ['shop']",
+        "shop/__init__.py": "",
+        "shop/models.py": _VIEWS,
+        "shop/views.py": "from shop.models import *\n" + snippets.snippet(page, "def sell"),
+        "shop/tests.py": _TESTS.format(snippets.snippet(page, "class SaleTest")),
+    }.items():
+        (tmp_path / name).write_text(text.replace('space="shop"', f'space="shop", timeout={TRANSACTION_TIMEOUT}'))
+    bank.pg_run("create role dev login createdb")
+    command = [sys.executable, "-m", "django", "test", "--settings=settings", "--no-input"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, "Ran 2 tests" in done.stderr) == (0, True), done.stderr
+    bank.pg_run("drop role dev")
 
 
 def test_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:

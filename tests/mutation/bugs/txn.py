@@ -357,6 +357,8 @@ _BRIEF: Final = {
 """Makes it likely that a branch is prepared when a replica is cut off, and is forgotten before the promotion."""
 FAILOVERS: Final = {**_SHORT, **_BOTH, "keep": SECOND, "ends_itself": 0.0, "effects": 0.0, "duration": 10 * SECOND}
 """The options of runs with the fault ``failover``."""
+LOG_FAILOVERS: Final = {**FAILOVERS, "log_in": "postgres", "keep": 60 * SECOND, "duration": 4 * SECOND, "faults": 6}
+"""The options of runs in which the database of the decision log fails over too."""
 
 BUGS: Final = Catalog(
     _bug(

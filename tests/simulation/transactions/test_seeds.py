@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 from tests.mutation.bugs import bugs
-from tests.mutation.bugs.txn import FAILOVERS
+from tests.mutation.bugs.txn import FAILOVERS, LOG_FAILOVERS
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -167,6 +167,23 @@ def test_errors_after_their_effect(seeds: range) -> None:
     for seed in seeds:
         options = {"enabled": ["late_errors", "votes_no"], "late_error_rate": 0.05, "transactions": 15}
         assert not SIMULATION.run(seed, options | setups[seed % len(setups)]).failure, seed
+
+
+@pytest.mark.parametrize(
+    "seeds", [(3, 13, 17), pytest.param(range(1, 120), marks=pytest.mark.soak)], ids=["few", "many"]
+)
+def test_failover_of_the_log_splits_no_transaction_without_a_report(seeds: range) -> None:
+    """The only other participant is PostgreSQL, MariaDB or MySQL, or Kafka."""
+    probes: set[str] = set()
+    for seed in seeds:
+        enabled = [fault for fault in SIMULATION.options(seed)["enabled"] if fault not in ("by_hand", "skew")]
+        postgres, mariadb, kafka = ((2, 0, False), (1, 1, False), (1, 0, True))[seed % 3]
+        options = {**LOG_FAILOVERS, "postgres": postgres, "mariadb": mariadb, "kafka": kafka, "mysql": seed % 4 == 0}
+        options |= {"log_in": ("postgres", "mariadb")[seed % 2], "enabled": [*enabled[: seed // 7], "failover"]}
+        result = SIMULATION.run(seed, options)
+        assert not result.failure, seed
+        probes |= result.probes.keys()
+    assert "failover: decision restored from a witness" in probes
 
 
 def test_same_seed_gives_same_run() -> None:

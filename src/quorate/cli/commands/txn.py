@@ -67,16 +67,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     describe.add_argument("gtid", metavar="TRANSACTION")
     resolve = actions.add_parser(
-        "resolve", parents=[common], help="abort a transaction, apply its decision, or acknowledge a heuristic outcome"
+        "resolve", parents=[common], help="abort a transaction, apply its decision, or acknowledge heuristic outcomes"
     )
-    resolve.add_argument("gtid", metavar="TRANSACTION")
+    resolve.add_argument("gtids", metavar="TRANSACTION", nargs="*", help="its id; --acknowledge takes several")
+    resolve.add_argument("--all", action="store_true", help="with --acknowledge: all that wait for an operator")
     how = resolve.add_mutually_exclusive_group(required=True)
     how.add_argument(
         "--abort", action="store_true", help="abort it if it is undecided, and roll back its prepared branches"
     )
     how.add_argument("--commit", action="store_true", help="commit its prepared branches, if the decision is to commit")
     how.add_argument(
-        "--acknowledge", action="store_true", help="confirm that a heuristic outcome has been repaired by hand"
+        "--acknowledge", action="store_true", help="confirm that the data has been checked or repaired by hand"
     )
     resolve.add_argument(
         "--force", action="store_true", help="with --commit or --abort: decide it although its decision log is lost"
@@ -175,16 +176,23 @@ def _describe(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
 
 def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     operator = _operator(coordinator)
-    gtid = operator.gtid(arguments.gtid)
     reason = " ".join(arguments.reason.split())
     if arguments.acknowledge:
-        record = coordinator.executor.run(operator.acknowledge(gtid, reason))
+        if arguments.all == bool(arguments.gtids):
+            raise UsageError("--acknowledge needs either the ids of transactions or --all")
+        records = coordinator.executor.run(operator.acknowledge(arguments.gtids or None, reason))
         if arguments.json:
-            output.print_json(txn_format.acknowledged_json(record))
-        else:
+            output.print_json({"transactions": [txn_format.acknowledged_json(record) for record in records]})
+            return 0
+        for record in records:
             outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
-            output.print_text(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
+            output.print_text(f"transaction {record.gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
+        if not records:
+            output.print_text("nothing to acknowledge\n")
         return 0
+    if arguments.all or len(arguments.gtids) != 1:
+        raise UsageError("--abort and --commit need the id of exactly one transaction")
+    gtid = operator.gtid(arguments.gtids[0])
     if arguments.force:
         flow = operator.force(gtid, Decision.COMMIT if arguments.commit else Decision.ABORT, reason)
     else:

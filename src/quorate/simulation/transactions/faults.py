@@ -101,6 +101,10 @@ class Nemesis(BaseNemesis):
         self._lagging.remove(server)
         if self._active:
             self._world.fail_over(server, replica)
+            if server.log is not None and down % 2:
+                # The programs share a zone with their database.
+                for process in self._processes:
+                    process.die("with the log's database")
             self._world.scheduler.after(down, server.restart)
 
     def _draw_store_away(self, stream: RandomStream) -> list[int]:

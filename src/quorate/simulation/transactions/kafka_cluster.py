@@ -29,6 +29,7 @@ OUTPUT_PARTITIONS, INPUT_PARTITIONS = 3, 2
 _OFFSETS = ("__consumer_offsets", 0)
 _MESSAGE_BYTES_MAX = 1000
 """A batch of large events exceeds this, and must be split."""
+_FETCH_BATCHES = 50
 _VERSION = 2
 """The ``transaction.version``."""
 
@@ -62,6 +63,9 @@ class SimKafka:
         self.marker_delay = options["delay"] + (100 * MILLISECOND if "slow_markers" in enabled else 0)
         self.readable = "no_read_right" not in enabled
         self.partitions = [SimPartition(index % len(BROKERS)) for index in range(OUTPUT_PARTITIONS)]
+        self.witnesses = SimPartition(0)
+        self._witness_batches: list[bytes] = []
+        """The witness topic's records and markers, by offset. The topic exists from the start."""
         self.group = SimGroup(INPUT_PARTITIONS)
         self.transactions: dict[str, TransactionMetadata] = {}
         self.published: list[bytes] = []
@@ -87,6 +91,7 @@ class SimKafka:
             Api.DESCRIBE_TRANSACTIONS: self._describe_transactions,
             Api.PRODUCE: self._produce,
             Api.FETCH: self._fetch,
+            Api.LIST_OFFSETS: self._list_offsets,
             Api.TXN_OFFSET_COMMIT: self._txn_offset_commit,
             Api.OFFSET_FETCH: self._offset_fetch,
         }
@@ -137,7 +142,7 @@ class SimKafka:
         stream, last = RandomStream(seed, "leaders"), len(BROKERS) - 1
         self._coordinators = [stream.between(0, last) for _ in self._coordinators]
         self.group.coordinator = stream.between(0, last)
-        for partition in self.partitions:
+        for partition in (*self.partitions, self.witnesses):
             partition.leader = stream.between(0, last)
 
     def depose(self, broker: int, duration: int) -> None:
@@ -245,6 +250,13 @@ class SimKafka:
         commit = state.status == states.PREPARE_COMMIT
         if remaining[0] == _OFFSETS:
             self.group.write_marker(state.producer_id, commit)
+        elif remaining[0][0] != OUTPUT:
+            self.witnesses.write_marker(state.producer_id, state.epoch, commit)
+            marker = batches.Record(bytes([0, 0, 0, commit]), b"", timestamp=0)
+            offset = len(self._witness_batches)
+            self._witness_batches.append(
+                batches.build([marker], base_offset=offset, attributes=batches.CONTROL, producer_id=state.producer_id)
+            )
         else:
             self.published += self.partitions[remaining[0][1]].write_marker(state.producer_id, state.epoch, commit)
         self._write_markers(name, state, remaining[1:])
@@ -293,8 +305,10 @@ class SimKafka:
 
     def _metadata(self, broker: int, message: Message) -> Message:
         (topic,) = message["topics"]
-        count = OUTPUT_PARTITIONS if topic["name"] == OUTPUT else INPUT_PARTITIONS
-        rows = [{"partition_index": index, "leader_id": self.partitions[index].leader} for index in range(count)]
+        partitions = {OUTPUT: self.partitions, INPUT: self.partitions[:INPUT_PARTITIONS]}.get(
+            topic["name"], [self.witnesses]
+        )
+        rows = [{"partition_index": index, "leader_id": one.leader} for index, one in enumerate(partitions)]
         return {
             "brokers": [{"node_id": at, "host": host, "port": port} for at, (host, port) in enumerate(BROKERS)],
             "topics": [{"name": topic["name"], "error_code": 0, "partitions": rows}],
@@ -338,14 +352,15 @@ class SimKafka:
 
         return {"transaction_states": [_attempt(partial(describe, name)) for name in message["transactional_ids"]]}
 
-    def _led_by(self, broker: int, index: int) -> SimPartition:
-        if self.partitions[index].leader != broker:
+    def _led_by(self, broker: int, topic: str, index: int) -> SimPartition:
+        partition = self.partitions[index] if topic == OUTPUT else self.witnesses
+        if partition.leader != broker:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-        return self.partitions[index]
+        return partition
 
     def _produce(self, broker: int, message: Message) -> Message:
-        def append(index: int, data: bytes) -> Message:
-            partition = self._led_by(broker, index)
+        def append(topic: str, index: int, data: bytes) -> Message:
+            partition = self._led_by(broker, topic, index)
             if self._stream.chance(self.reject_rate):
                 self._world.probe("kafka: record refused")
                 raise KafkaError(ErrorCode.INVALID_RECORD)
@@ -356,26 +371,48 @@ class SimKafka:
             if epoch < partition.epochs.get(producer_id, 0):
                 raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
             if producer_id not in partition.open or epoch != partition.epochs[producer_id]:
-                self._add_partition(broker, message["transactional_id"], producer_id, epoch, (OUTPUT, index))
+                self._add_partition(broker, message["transactional_id"], producer_id, epoch, (topic, index))
             values = [record.value or b"" for record in batches.records(data, 0, header, len(data))]
             offset = partition.append(header, values)
+            if partition is self.witnesses and offset == len(self._witness_batches):
+                stored = bytearray(data)
+                batches.set_log_fields(stored, 0, offset, 0)
+                self._witness_batches.append(bytes(stored))
             if self._stream.chance(self.loss_rate):
                 raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
             return {"base_offset": offset}
 
-        (topic,) = message["topic_data"]
-        common: Message = {"record_errors": [], "error_message": None}
-        rows = [
-            {"index": row["index"], **common, **_attempt(partial(append, row["index"], row["records"]))}
-            for row in topic["partition_data"]
-        ]
-        return {"responses": [{"name": OUTPUT, "partition_responses": rows}]}
+        def respond(topic: Message) -> Message:
+            common: Message = {"record_errors": [], "error_message": None}
+            rows = [
+                {
+                    "index": row["index"],
+                    **common,
+                    **_attempt(partial(append, topic["name"], row["index"], row["records"])),
+                }
+                for row in topic["partition_data"]
+            ]
+            return {"name": topic["name"], "partition_responses": rows}
+
+        return {"responses": [respond(topic) for topic in message["topic_data"]]}
+
+    def _list_offsets(self, broker: int, message: Message) -> Message:
+        def find(topic: Message) -> Message:
+            self._led_by(broker, topic["name"], 0)
+            stamps = [batches.read_batch(data).max_timestamp for data in self._witness_batches]
+            since = topic["partitions"][0]["timestamp"]
+            return {"offset": next((offset for offset, stamp in enumerate(stamps) if stamp >= since), -1)}
+
+        return {"topics": [{"partitions": [_attempt(partial(find, message["topics"][0]))]}]}
 
     def _fetch(self, broker: int, message: Message) -> Message:
-        def read(index: int, offset: int) -> Message:
-            if not self.readable:
+        def read(topic: str, index: int, offset: int) -> Message:
+            if topic == OUTPUT and not self.readable:
                 raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-            partition = self._led_by(broker, index)
+            partition = self._led_by(broker, topic, index)
+            if not message["isolation_level"]:
+                records = b"".join(self._witness_batches[offset : offset + _FETCH_BATCHES])
+                return {"high_watermark": partition.end, "records": records}
             if not partition.start <= offset <= partition.end:
                 raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
             self._world.probe("kafka: outcome read from the partition")
@@ -383,7 +420,7 @@ class SimKafka:
             if offset >= stable:
                 return {"last_stable_offset": stable, "aborted_transactions": [], "records": b""}
             batch = partition.batches[offset]
-            records = [batches.Record(None, value) for value in batch.values]
+            values = [batches.Record(None, value) for value in batch.values]
             return {
                 "last_stable_offset": stable,
                 "aborted_transactions": [
@@ -391,11 +428,11 @@ class SimKafka:
                     for producer_id, first, marker in partition.aborted
                     if first <= offset <= marker
                 ],
-                "records": batches.build(records, base_offset=offset, producer_id=batch.producer_id),
+                "records": batches.build(values, base_offset=offset, producer_id=batch.producer_id),
             }
 
         (row,) = message["topics"][0]["partitions"]
-        found = _attempt(partial(read, row["partition"], row["fetch_offset"]))
+        found = _attempt(partial(read, message["topics"][0]["topic"], row["partition"], row["fetch_offset"]))
         return {"error_code": 0, "responses": [{"partitions": [found]}]}
 
     def _txn_offset_commit(self, broker: int, message: Message) -> Message:

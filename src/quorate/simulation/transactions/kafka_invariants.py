@@ -46,6 +46,8 @@ class KafkaInvariants:
         self.sent: dict[str, Sent] = {}
         self.abandoned: dict[str, Status] = {}
         self.alerts: set[str] = set()
+        self.entries_lost = False
+        """True after a failover of the log's database. The log is then no reference any more."""
         self._committed: set[str] = set()
         self._entries: dict[str, IdEntry] = {}
         self._republished = 0
@@ -55,6 +57,8 @@ class KafkaInvariants:
 
     def observe(self, key: bytes, value: bytes) -> None:
         """Check a write to the decision log."""
+        if self.entries_lost:
+            return
         if b"/d/" in key:
             record = unpack(value)
             gtid = record.gtid.text
@@ -108,6 +112,8 @@ class KafkaInvariants:
 
     def _check_tracked(self, name: str, state: TransactionMetadata) -> None:
         """Check that recovery could have ended a transaction that has stayed open until Kafka's timeout."""
+        if self.entries_lost:
+            return
         tracked = [entry.producer[:3] for entry in self._entries.values() if entry.is_unfinished and entry.producer]
         if (name, state.producer_id, state.epoch) not in tracked and name not in self.cluster.misreported:
             self._world.report_violation(f"{name} has stayed open with epoch {state.epoch}, and no entry names it")
@@ -119,6 +125,8 @@ class KafkaInvariants:
     def left(self) -> list[str]:
         """Return what has not ended yet: Kafka transactions, entries, requests, and the reports of losses."""
         left = self.cluster.left()
+        if self.entries_lost:
+            return left
         left += [f"entry {name} of {entry.gtid}" for name, entry in self._entries.items() if entry.is_unfinished]
         unreported = [self._record(gtid) for gtid in self.abandoned if gtid not in self.alerts]
         left += [f"the report of {record.gtid}" for record in unreported if record is not None and not record.done]
@@ -132,6 +140,8 @@ class KafkaInvariants:
             processes: the number of processes that have run.
             failures: the number of failures outside Kafka after which a process may need another id.
         """
+        if self.entries_lost:
+            return
         cluster, violation = self.cluster, self._world.report_violation
         published: dict[str, list[bytes]] = {}
         for value in cluster.published:

@@ -12,7 +12,7 @@ from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.protocol.records import DecisionRecord, unpack
 
 _LITERAL: Final = re.compile(r"E'((?:[^']|'')*)'|X'([0-9a-f]*)'|decode\('([0-9a-f]*)', 'hex'\)")
-_IGNORED: Final = re.compile(r"`db`\.|public\.|/\*M!.*?\*/ | lock in share mode| and @quorate_wait is not null")
+_IGNORED: Final = re.compile(r"`db`\.|quorate\.|/\*M!.*?\*/ | lock in share mode| and @quorate_wait is not null")
 _SETVAL: Final = re.compile(r"select setval\(\S+, (\d+)\) from \S+")
 _FUNCTION: Final = re.compile(rf"select {FUNCTION}\(\S+, \S+, (\S+, \d, \d), (\S+), (\d+)\)")
 _FUNCTION_BODY: Final = rf"insert into {DECISIONS} values (\1, (select \2 from {HORIZON} where last_value <= \3))"
@@ -38,6 +38,8 @@ class LogTables:
         import sqlite3
 
         self.observer: Callable[[bytes, bytes], None] | None = None
+        self.decided: list[str] = []
+        """The transactions whose decisions were inserted, in that order."""
         self._dialect = dialect
         self._integrity_error = sqlite3.IntegrityError
         self._written: list[tuple[str, str]] = []
@@ -49,10 +51,25 @@ class LogTables:
     def close(self) -> None:
         self._tables.close()
 
+    def replica(self) -> tuple[int, dict[str, list[Any]]]:
+        """Return the state of an asynchronous replica that receives nothing from now on."""
+        tables = (DECISIONS, REGISTERS, HORIZON)
+        return len(self.decided), {name: self._tables.execute(f"select * from {name}").fetchall() for name in tables}
+
+    def promote(self, replica: tuple[int, dict[str, list[Any]]]) -> list[str]:
+        """Replace the rows by those of a replica, and return the transactions whose decisions are lost."""
+        count, tables = replica
+        for name, rows in tables.items():
+            self._tables.execute(f"delete from {name}")
+            for row in rows:
+                self._tables.execute(f"insert into {name} values ({', '.join('?' * len(row))})", row)
+        self._written = []
+        return self.decided[count:]
+
     def execute(self, request: str) -> StatementResult:
         """Execute those of a request's statements that use the tables."""
         if "to_regclass" in request:
-            return StatementResult("", [("public", 0)])
+            return StatementResult("", [("t",)])
         if "information_schema" in request:
             return StatementResult("", [(2,)])
         values: list[str] = []
@@ -81,6 +98,7 @@ class LogTables:
                 rows += cursor.fetchall()
                 count = cursor.rowcount
         written, self._written = self._written, []
+        self.decided += [key.removeprefix("/d/") for key, _ in written if key.startswith("/d/")]
         if self.observer is not None:
             for key, value in written:
                 self.observer(key.encode(), value.encode())

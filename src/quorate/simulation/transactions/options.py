@@ -31,7 +31,10 @@ KAFKA_FAULTS: Final = (
 LOG_FAULTS: Final = ("empty_log", "old_log")
 """The faults that no seed enables by itself. Only with one of them do transaction ids have terms."""
 OPTIONAL_FAULTS: Final = (*LOG_FAULTS, "failover")
-"""A failover loses commits. The checks allow for that only without Kafka, clock skew and branches that end by hand."""
+"""A failover loses commits. The checks allow for that only without clock skew and branches that end by hand.
+
+Of Kafka, they then check only that its commits are reported if the log has lost their decisions.
+"""
 FAULTS: Final = (
     "die",
     "sleep",

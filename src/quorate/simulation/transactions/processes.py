@@ -1,5 +1,6 @@
 """The coordinators: processes that run transactions and recovery sweeps with the production code."""
 
+import math
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -71,6 +72,9 @@ class CoordinatorProcess:
         self.kafka = None if world.kafka is None else KafkaWorkload(world, world.kafka, self.name, self.log)
         if self.kafka is not None:
             self.participants[KAFKA] = self.kafka.participant
+        for name, other in self.participants.items():
+            if world.log_server is not None and name != world.log_server.name:
+                other.keep_witnesses()
         skew = world.options["skew"] / SECOND if "skew" in world.options["enabled"] else 0.0
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
@@ -298,7 +302,7 @@ class CoordinatorProcess:
                 justified = gtid in world.kafka.abandoned
             else:
                 justified = world.ended_outside_protocol(gtid) or (gtid, participant) in world.failed_over
-            if not justified:
+            if not justified and gtid not in world.undecided:
                 world.report_violation(f"heuristic: {gtid}: {participant} {what}")
 
     # ---- recovery
@@ -323,9 +327,16 @@ class CoordinatorProcess:
 
     def sweep(self) -> Flow[SweepReport]:
         keep = self.world.options["keep"] / SECOND
-        if self._losses is not None and (lost := (yield from self._losses.own_commits())):
-            self.world.report_violation(f"false alarm: the log has lost {lost}")
+        uncompared: dict[str, str] = {}
+        if self._losses is not None:
+            if lost := {gtid.text for gtid in (yield from self._losses.own_commits())} - self.world.undecided.keys():
+                self.world.report_violation(f"false alarm: the log has lost {sorted(lost)}")
+            # A branch that an operator has committed before the decision looks like one whose decision is lost.
+            if "by_hand" not in self.world.options["enabled"]:
+                uncompared = yield from self._losses.witnesses(self.participants, self.name)
+        keep = math.inf if uncompared else keep
         report = yield from sweep(self.participants, self.log, SPACE, self.name, keep=keep)
+        report.unreachable |= uncompared
         self.world.probes["swept"] += 1
         self.world.probes["recovery committed"] += len(report.committed)
         self.world.probes["recovery aborted"] += len(report.aborted)

@@ -10,6 +10,7 @@ is a flag on the branch, and the checker verifies its outcome.
 import re
 from collections.abc import Callable, Sequence
 from copy import copy
+from operator import eq, ge, lt
 from typing import Any
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
@@ -20,6 +21,8 @@ from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.postgres_history import STATE
+from quorate.transactions.participants.postgres_witnesses import PROCEDURE
+from quorate.transactions.participants.postgres_witnesses import TABLE as WITNESS_TABLE
 from quorate.transactions.protocol.flow import Done, Failed
 
 EPOCH = 1_700_000_000.0
@@ -236,11 +239,12 @@ class SimDatabase:
     def replica(self) -> dict[str, Any]:
         """Return the state of an asynchronous replica that receives nothing from now on."""
         prepared = {name: copy(txn) for name, txn in self.txns.items() if txn.state == PREPARED}
-        return {"txns": prepared} | {name: copy(getattr(self, name)) for name in self.replicated}
+        log = None if self.log is None else self.log.replica()
+        return {"txns": prepared, "tables": log} | {name: copy(getattr(self, name)) for name in self.replicated}
 
     def promote(self, replica: dict[str, Any]) -> None:
         """Replace the crashed server's state by that of a replica."""
-        vars(self).update(replica)
+        vars(self).update({name: replica[name] for name in ("txns", *self.replicated)})
         for txn in self.txns.values():
             txn.owner, txn.lock = 0, ""
             txn.releasing = txn.lost = False
@@ -329,7 +333,7 @@ _GID = re.compile(r"'(q\.[^']+)'")
 class SimPostgres(SimDatabase):
     """The model of PostgreSQL."""
 
-    replicated = ("committed", "_number", "_ended", "_lsn")
+    replicated = ("committed", "_number", "_ended", "_lsn", "witnesses")
 
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
@@ -344,8 +348,13 @@ class SimPostgres(SimDatabase):
         """The end of each earlier timeline."""
         self._ended: dict[int, bool] = {}
         self.deferred_failures = 0.0
+        self.witnesses: dict[str, int] = {}
+        """The committed witness rows: the deadline in Unix milliseconds for each transaction."""
 
     def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
+        if committed and txn.witness:
+            gtid = txn.name.partition("/")[0]
+            self.witnesses[gtid] = _until(gtid)
         if txn.number:
             self._ended[txn.number] = committed
             if committed and txn.wrote:
@@ -391,6 +400,10 @@ class SimPostgres(SimDatabase):
             if not statement.endswith("; commit"):
                 return self.log.execute(statement)
             return self._commit_with_decision(self.log, session, txn, statement)
+        if WITNESS_TABLE in statement:
+            return self._on_witnesses(statement.rpartition("; ")[2])
+        if txn is not None and f"call {PROCEDURE}(" in statement:
+            txn.witness = True
         if statement.startswith(STATE):
             query = statement.removeprefix(f"{STATE}; ")
             found = self._query(query).rows if query.startswith("select") else ()
@@ -430,6 +443,19 @@ class SimPostgres(SimDatabase):
             self.end(prepared, verb == "commit")
             return StatementResult(f"{verb.upper()} PREPARED")
         return self._query(statement)
+
+    def _on_witnesses(self, statement: str) -> StatementResult:
+        """Select or delete witness rows. The checks of the privileges have no condition on the deadline."""
+        condition = re.search(r"until (=|>=|<) (\d+)", statement)
+        if condition is None:
+            return StatementResult("DELETE 0")
+        compare, limit = {"=": eq, ">=": ge, "<": lt}[condition[1]], int(condition[2])
+        found = [gtid for gtid, until in self.witnesses.items() if compare(until, limit)]
+        if statement.startswith("select"):
+            return StatementResult("SELECT", [(gtid,) for gtid in found if compare is ge or gtid in statement])
+        for gtid in found:
+            del self.witnesses[gtid]
+        return StatementResult(f"DELETE {len(found)}")
 
     def _commit_with_decision(
         self, log: LogTables, session: SimSession, txn: DatabaseTransaction | None, statement: str
@@ -651,6 +677,9 @@ class SimMariaDB(SimDatabase):
             for name in self._expired(statement):
                 del self.witnesses[name]
             return StatementResult("")
+        if listing := re.match(r"SELECT gtrid FROM \S+ WHERE until >= (\d+)", statement):
+            gtids = [name.partition("/")[0] for name, kind in self.witnesses.items() if kind == 0]
+            return StatementResult("", [(gtid.encode(),) for gtid in gtids if _until(gtid) >= int(listing[1])])
         if statement == "XA RECOVER":
             rows = []
             for txn in self.txns.values():
@@ -707,13 +736,19 @@ class SimMariaDB(SimDatabase):
     def _expired(self, statement: str) -> list[str]:
         """Return the names of the witness rows that the query in ``statement`` selects."""
         ((before, age),) = _TIDIED.findall(statement)
-        found = []
-        for name, kind in self.witnesses.items():
-            gtid = parse(name.partition("/")[0])
-            assert gtid is not None
-            if gtid.deadline * 1000 < ((self.seconds() - int(age)) * 1000 if kind == 2 else int(before)):
-                found.append(name)
-        return found
+        alone = (self.seconds() - int(age)) * 1000
+        return [
+            name
+            for name, kind in self.witnesses.items()
+            if _until(name.partition("/")[0]) < (alone if kind == 2 else int(before))
+        ]
+
+
+def _until(text: str) -> int:
+    """Return a transaction's deadline in Unix milliseconds."""
+    gtid = parse(text)
+    assert gtid is not None
+    return round(gtid.deadline * 1000)
 
 
 def xid_name(gtrid: str, branch: str) -> str:

@@ -11,7 +11,7 @@ from quorate.simulation.transactions.log_tables import LogTables
 from quorate.simulation.transactions.mysql import SimMySQL
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
-from quorate.transactions.database_log.sql import PostgresDialect, XaDialect
+from quorate.transactions.database_log.sql import REGISTERS, PostgresDialect, XaDialect
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
@@ -66,6 +66,8 @@ class World(world.World):
         """The transactions whose vote could not be requested because a connection was lost."""
         self.failed_over: dict[tuple[str, str], bool] = {}
         """For each branch that a failover has lost, whether a commit of it must be reported as lost."""
+        self.undecided: dict[str, bool] = {}
+        """For each transaction whose decision a failover has lost, whether the new primary's log is older than it."""
         self.prepared_again: set[tuple[str, str]] = set()
         """The committed branches that a failover has brought back as prepared."""
         self.with_write_set: set[str] = set()
@@ -108,6 +110,13 @@ class World(world.World):
         committed = server.committed - replica["committed"]
         lost = sorted((committed | server.txns.keys()) - replica["txns"].keys())
         server.promote(replica)
+        if server.log is not None:
+            self.probes["failover: of the log"] += 1
+            created = any(row[0].endswith("/server") for row in replica["tables"][1][REGISTERS])
+            for text in server.log.promote(replica["tables"]):
+                self.undecided[text] = created and self.undecided.get(text, True)
+            if self.kafka is not None:
+                self.kafka.entries_lost = True
         for name in server.txns:
             key = (name.partition("/")[0], server.name)
             self.outcomes.pop(key, None)
@@ -135,7 +144,7 @@ class World(world.World):
         if (gtid, server.name) in self.outcomes:
             self.report_violation(f"{gtid}: its branch at {server.name} was ended twice")
         self.outcomes[gtid, server.name] = committed
-        if not prepared or (gtid, server.name) in self.manual_outcomes:
+        if not prepared or (gtid, server.name) in self.manual_outcomes or gtid in self.undecided:
             return
         self.probes["prepared and committed" if committed else "prepared and rolled back"] += 1
         record = self.record(gtid)
@@ -156,12 +165,19 @@ class World(world.World):
         for gtid, servers in self.self_committed.items():
             self._check_self_commit(gtid, servers[0])
         for (gtid, where), retained in self.failed_over.items():
-            if retained and (self.reported.get(gtid) == "committed" or self._followed_a_commit(gtid)):
+            if (
+                retained
+                and gtid not in self.undecided
+                and (self.reported.get(gtid) == "committed" or self._followed_a_commit(gtid))
+            ):
                 record = self.record(gtid)
                 if record is None or where not in record.heuristic:
                     self.report_violation(f"{gtid}: a failover has lost its branch at {where}, without a report")
                 self.probes["failover: lost and reported"] += 1
-        damaged = {gtid for gtid, _ in self.failed_over}
+        for gtid, created in self.undecided.items():
+            if created:
+                self._check_lost_decision(gtid)
+        damaged = {gtid for gtid, _ in self.failed_over} | self.undecided.keys()
         for gtid, servers in self.wrote.items():
             if self.ended_outside_protocol(gtid) or gtid in damaged:
                 continue
@@ -181,6 +197,22 @@ class World(world.World):
         left = self.unfinished()
         if left:
             self.report_violation(f"unfinished decisions: {', '.join(left)}")
+
+    def _check_lost_decision(self, gtid: str) -> None:
+        """Check that a transaction is listed if its decision is lost, and another participant has committed it."""
+        assert self.log_server is not None
+        home = self.log_server.name
+        kept = [at for at in self.wrote[gtid] if self.outcomes.get((gtid, at)) and (gtid, at) not in self.failed_over]
+        if self.kafka is not None and any(value.startswith(gtid.encode()) for value in self.kafka.cluster.published):
+            kept.append("kafka")
+        record = self.record(gtid)
+        for where in sorted(set(kept) - {home}):
+            if record is None or home not in record.heuristic:
+                self.report_violation(f"{gtid}: {where} has committed, and a failover has lost its decision silently")
+            else:
+                self.probes[
+                    f"failover: decision restored {'from a witness' if record.reason else 'by its coordinator'}"
+                ] += 1
 
     def _check_self_commit(self, gtid: str, where: str) -> None:
         """Check that an application that committed a branch itself gets a heuristic error.
@@ -244,4 +276,4 @@ class World(world.World):
 
     def is_unknown(self, gtid: str) -> bool:
         """Return whether Kafka can no longer show the transaction's outcome, so that recovery cannot finish it."""
-        return self.kafka is not None and self.kafka.is_unknown(gtid)
+        return self.kafka is not None and (self.kafka.is_unknown(gtid) or gtid in self.undecided)

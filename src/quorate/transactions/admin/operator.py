@@ -7,7 +7,7 @@ one that has not prepared would lose its work. A stored decision is never change
 An orphan (``protocol.terms``) may have been decided in another log. The operator must find out how, and force it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from quorate.errors import QuorateError, UsageError
@@ -331,10 +331,25 @@ class Operator:
 
     # ---- Heuristic outcomes
 
-    def acknowledge(self, gtid: Gtid, reason: str) -> Flow[DecisionRecord]:
-        """Close the record of a transaction with a heuristic outcome. Raises UsageError if it has none."""
+    def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> Flow[list[DecisionRecord]]:
+        """Close the records of transactions with a heuristic outcome, or with None of all that wait for an operator.
+
+        Raises UsageError or QuorateError, and closes no record, if one of them cannot be closed.
+        """
         if not reason:
             raise UsageError("an acknowledgement needs a --reason, which is kept with the decision")
+        if transactions is None:
+            records: Sequence[DecisionRecord] = yield from invoke("log: records", self.log, self.log.records)
+            gtids = [record.gtid for record in records if record.waits_for_operator]
+        else:
+            gtids = [self.gtid(text) for text in dict.fromkeys(transactions)]
+        closed = []
+        for gtid in gtids:
+            closed.append((yield from self._acknowledged(gtid, reason)))
+        yield from invoke("log: amend", self.log, self.log.amend, closed)
+        return closed
+
+    def _acknowledged(self, gtid: Gtid, reason: str) -> Flow[DecisionRecord]:
         status = yield from self.examine(gtid)
         record = status.record
         if record is None or status.forgotten:
@@ -345,7 +360,7 @@ class Operator:
                 f"transaction {gtid} was acknowledged by {record.resolved.by} already: {record.resolved.reason}"
             )
         expected = Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED
-        self._check_ended(status.branches, status.unreachable)
+        self._check_ended(gtid, status.branches, status.unreachable)
         for found in status.branches:
             if found.error:
                 record.heuristic.setdefault(found.participant, Outcome.UNKNOWN.value)
@@ -359,14 +374,15 @@ class Operator:
             )
         record.resolved = Resolution(self.by, status.time, reason)
         record.done = True
-        yield from invoke("log: amend", self.log, self.log.amend, [record])
         return record
 
-    def _check_ended(self, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:
+    def _check_ended(self, gtid: Gtid, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:
         """Raise an error if a branch may still end as decided."""
         for found in branches:
             if found.prepared is not None:
-                raise UsageError(f"it is still prepared at {found.participant}: apply its decision first")
+                raise UsageError(
+                    f"transaction {gtid} is still prepared at {found.participant}: apply its decision first"
+                )
             if found.error and found.error != NOT_CONFIGURED:
                 raise QuorateError(
                     f"{found.participant} cannot be queried for the outcome of its branch: {found.error}"
@@ -378,7 +394,7 @@ class Operator:
                 and participant.unknown_for_now
             ):
                 raise QuorateError(
-                    f"{found.participant} cannot report the outcome of its branch yet: a connection still has it, or "
+                    f"{found.participant} cannot report the outcome of {gtid} yet: a connection still has it, or "
                     "the server has to be restarted"
                 )
         for name, why in unreachable.items():

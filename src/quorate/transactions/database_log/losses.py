@@ -1,29 +1,51 @@
-"""Finds the commits that a decision log inside a database has lost in an asynchronous failover or a restore.
+"""Finds the commits whose decision is missing from a decision log inside a database.
 
-The database loses its branch together with the decision, so the log itself has no trace of either. Two others do: the
-process that committed, and the witness rows of MariaDB and MySQL participants. From those the record is written again,
-with a heuristic outcome for the log's database.
+An asynchronous failover or a restore loses the database's branch together with the decision, so the log itself has no
+trace of either. Two others do: the process that committed, and the witnesses of the other participants. From those the
+record is written again, with a heuristic outcome for the log's database.
+
+That outcome does not claim that the branch is lost. A migration that drops the log's table leaves the same evidence,
+and all data. Only the application's data can tell the two apart.
 """
 
 import json
 import logging
 from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
 
 from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, REQUEST_SECONDS, DatabaseLog
+from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.decision_log import TOO_LATE
-from quorate.transactions.protocol.flow import Flow, gather_values, invoke, now, with_timeout
-from quorate.transactions.protocol.participant import Branch, Participant
+from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, with_timeout
+from quorate.transactions.protocol.participant import Branch, Listed, Outcome, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS as SWEEP_REQUEST_SECONDS
 
 log = logging.getLogger("quorate.transactions")
 
-LOST = "lost with its decision"
-PERHAPS_LOST = "lost with its decision, if it took part"
+Evidence = tuple[Mapping[Gtid, Branch], Mapping[Gtid, Outcome]]
+"""A participant's prepared branches, and the state of those and of its witnessed ones."""
+MISSING = "decision was missing"
 _CHECKED_AGAIN = 200
 """A server loses its latest commits first. So older ones are checked again only if one of this many is missing."""
+
+
+@dataclass
+class _Server:
+    """The register ``server``. The times are in seconds since the Unix epoch.
+
+    Attributes:
+        created: The time at which the log was created.
+        incarnation: The last incarnation of the log's server that a sweep has seen.
+        noticed: The time at which it first saw that one.
+        compared: The participants whose witnesses have all been compared with the log since then.
+    """
+
+    created: float
+    incarnation: str = ""
+    noticed: float = 0.0
+    compared: list[str] = field(default_factory=list)
 
 
 class LossCheck:
@@ -61,7 +83,7 @@ class LossCheck:
             lost = yield from self._missing(gtids)
         for gtid in lost:
             if (commit := self._seen.get(gtid)) is not None:
-                yield from self._restore(unpack(commit[0]), LOST if commit[1] else "")
+                yield from self._restore(unpack(commit[0]), commit[1])
                 self._seen.pop(gtid, None)
         self._unchecked = max(0, self._unchecked - unchecked)
         horizon = yield from self._log.horizon()
@@ -81,63 +103,92 @@ class LossCheck:
         horizon = yield from self._log.horizon()
         return [gtid for gtid in missing if gtid.deadline >= horizon]
 
-    def _restore(self, record: DecisionRecord, outcome: str) -> Flow[None]:
-        """Write a COMMIT again. ``outcome`` is that of the database's own branch, or "" if it had none."""
-        record = amended(record, heuristic={self._name: outcome} if outcome else {})
+    def _restore(self, record: DecisionRecord, took_part: bool) -> Flow[None]:
+        """Write a COMMIT again. ``took_part`` is false if the log's database is known to have had no branch."""
+        heuristic = {self._name: MISSING}
+        record = amended(record, heuristic=heuristic if took_part else {})
         stored = yield from self._log.decide(record)
-        if stored.reason != TOO_LATE and stored is not record and (outcome or stored.decision is Decision.ABORT):
+        if stored.reason != TOO_LATE and stored is not record and (took_part or stored.decision is Decision.ABORT):
             # Recovery has aborted it meanwhile, or another process has restored it.
-            outcome = outcome or LOST
-            yield from self._log.amend([amended(stored, heuristic={self._name: outcome})])
+            took_part = True
+            yield from self._log.amend([amended(stored, heuristic=heuristic)])
         extra = {"gtid": record.gtid.text, "participant": self._name}
-        if outcome:
-            message = "%s was committed, but a failover or a restore of %s has lost it; see `quorate txn describe`"
+        if took_part:
+            message = (
+                "%s was committed, but its decision was missing from %s; its changes there are lost only after a "
+                'failover or a restore, so check them before you repair anything; see "A decision was missing" in the '
+                "runbook"
+            )
             log.error(message, record.gtid, self._name, extra=extra)
         else:
             log.warning("%s had lost the decision of %s, which is restored", self._name, record.gtid, extra=extra)
 
-    def witnesses(self, participants: Mapping[str, Participant], by: str) -> Flow[None]:
-        """If the log is on another server than at the last check, restore the commits that only witness rows know."""
-        server = yield from with_timeout(REQUEST_SECONDS, self._log.last_resource.incarnation())
+    def witnesses(self, participants: Mapping[str, Participant], by: str) -> Flow[dict[str, str]]:
+        """After the log's server has changed, restore the commits that only the participants' witnesses know.
+
+        Return the error of each participant that has prevented this. The caller must then delete no decisions.
+        """
+        incarnation = yield from with_timeout(REQUEST_SECONDS, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
-        # Older witness rows may belong to the log that was used before this one.
-        before, since = (None, (yield from now())) if register is None else json.loads(register.value)
-        if before == server:
-            return
-        if before is not None:
-            yield from self._restore_witnessed(participants, since, by)
-        value = json.dumps([server, since]).encode()
+        time = yield from now()
+        server = _Server(time) if register is None else _Server(**json.loads(register.value))
+        before = server.incarnation
+        if before != incarnation:
+            server = _Server(server.created, incarnation, time)
+        others = {name: one for name, one in participants.items() if name != self._name}
+        if before == incarnation and others.keys() <= set(server.compared):
+            return {}
+        since = max(server.created, (yield from self._log.horizon()))
+        results = yield from gather([self._evidence(one, since) for one in others.values()], SWEEP_REQUEST_SECONDS)
+        named = dict(zip(others, results, strict=True))
+        if failed := {name: describe([one.error]) for name, one in named.items() if isinstance(one, Failed)}:
+            return failed
+        evidence = {name: one.value for name, one in named.items() if isinstance(one, Done)}
+        yield from self._restore_witnessed(evidence, server.created, by)
+        # A coordinator whose decision is lost may still commit a prepared branch, and then die.
+        server.compared += [
+            name
+            for name, (_, outcomes) in evidence.items()
+            if name not in server.compared
+            and not any(gtid.began < server.noticed for gtid, one in outcomes.items() if one is Outcome.PREPARED)
+        ]
+        value = json.dumps(asdict(server)).encode()
         written = yield from self._log.write_register(OWNER, "server", register.version if register else 0, value)
-        if written and before is not None:
+        if written and before not in ("", incarnation):
             message = (
-                "%s, which holds the decision log, was restarted or replaced; if it has lost commits, see "
-                '"The database of the decision log has failed over" in the runbook'
+                "%s, which holds the decision log, was restarted or replaced; recovery lists any missing decisions"
             )
             log.warning(message, self._name, extra={"participant": self._name})
+        return {}
 
-    def _restore_witnessed(self, participants: Mapping[str, Participant], since: float, by: str) -> Flow[None]:
-        found: dict[Gtid, list[Branch]] = {}
-        horizon = yield from self._log.horizon()
-        for name, participant in participants.items():
-            if isinstance(participant, XaParticipant) and name != self._name:
-                request = participant.committed_branches(self._space, horizon)
-                committed = yield from with_timeout(SWEEP_REQUEST_SECONDS, request)
-                for gtid in (yield from self._missing([gtid for gtid in committed if gtid.began >= since])):
-                    stored = yield from self._log.read(gtid)
-                    # A commit against an abort has a witness too, and needs no second report.
-                    if stored is None or name not in stored.heuristic:
-                        found.setdefault(gtid, []).append(Branch(gtid, name))
-        if not found:
-            return
-        lists = yield from gather_values(
-            [
-                with_timeout(SWEEP_REQUEST_SECONDS, invoke(f"sweep {name}: recover", one, one.recover))
-                for name, one in participants.items()
-            ]
+    def _evidence(self, participant: Participant, since: float) -> Flow[Evidence]:
+        # In this order, a branch that commits meanwhile is in at least one of the lists.
+        name = participant.name
+        listed: Listed = yield from invoke(f"sweep {name}: recover", participant, participant.recover)
+        witnessed = yield from invoke(
+            f"sweep {name}: witnesses", participant, participant.witnesses, self._space, since
         )
-        for branch in [prepared.branch for listed in lists for prepared in listed]:
-            if branch is not None and branch.gtid in found:
-                found[branch.gtid].append(branch)
-        for gtid, branches in found.items():
+        prepared = {
+            one.branch.gtid: one.branch for one in listed if one.branch and one.branch.gtid.space == self._space
+        }
+        return prepared, {**dict.fromkeys(prepared, Outcome.PREPARED), **witnessed}
+
+    def _restore_witnessed(self, evidence: Mapping[str, Evidence], created: float, by: str) -> Flow[None]:
+        committed: dict[Gtid, list[str]] = {}
+        for name, (_, outcomes) in evidence.items():
+            for gtid, outcome in outcomes.items():
+                # An id has the time of its start in whole milliseconds.
+                if outcome is Outcome.COMMITTED and gtid.began > created - 0.001:
+                    committed.setdefault(gtid, []).append(name)
+        for gtid in (yield from self._missing(list(committed))):
+            stored = yield from self._log.read(gtid)
+            # An abort needs no second report of its commit, or of a branch that was committed against it.
+            if stored is not None and (self._name in stored.heuristic or stored.heuristic.keys() >= {*committed[gtid]}):
+                continue
+            branches = [
+                prepared.get(gtid, Branch(gtid, name))
+                for name, (prepared, _) in evidence.items()
+                if gtid in prepared or name in committed[gtid]
+            ]
             record = DecisionRecord(gtid, Decision.COMMIT, branches, (yield from now()), by, "restored from a witness")
-            yield from self._restore(record, PERHAPS_LOST)
+            yield from self._restore(record, True)

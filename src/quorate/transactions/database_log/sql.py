@@ -12,21 +12,17 @@ from collections.abc import Sequence
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers.session import Session, SqlError, StatementResult
-from quorate.transactions.errors import ConnectionBrokenError
-from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.participants.postgres import VOTE_IN_FUNCTION, WARNINGS_ON, PostgresParticipant
+from quorate.transactions.drivers.session import Session, StatementResult
+from quorate.transactions.participants.database import LOCK_SECONDS, DatabaseParticipant
+from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_FUNCTION, PostgresParticipant
+from quorate.transactions.participants.postgres_witnesses import CREATE_SCHEMA, GRANT_SCHEMA, SCHEMA, SCHEMA_LOCK
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch
 
 DECISIONS, REGISTERS, HORIZON = "quorate_decisions", "quorate_registers", "quorate_horizon"
 FUNCTION = "quorate_decide"
-LOCK_SECONDS = 2
-_HORIZON_LOCK = int.from_bytes(b"quorate!")
-_READ_ONLY = "25006"
-_DURABLE = "case current_setting('synchronous_commit') when 'off' then set_config('synchronous_commit', 'on', true) end"
-"""Makes PostgreSQL's commit durable, even if the application does not ask for that. Other branches rely on it."""
+_HORIZON_LOCK = SCHEMA_LOCK
 
 
 class Dialect(ABC):
@@ -65,8 +61,8 @@ class Dialect(ABC):
         """Run an update, and return the number of rows that it has changed."""
 
     @abstractmethod
-    def locate(self, session: Session) -> Flow[bool]:
-        """Find the tables, or the place for them. Return True if they exist."""
+    def exists(self, session: Session) -> Flow[bool]:
+        """Return True if the tables exist."""
 
     @abstractmethod
     def definitions(self) -> list[str]:
@@ -101,18 +97,16 @@ class Dialect(ABC):
 
 
 class PostgresDialect(Dialect):
-    """PostgreSQL. The tables are found on the search path of recovery's connection."""
+    """PostgreSQL. The tables are in Quorate's schema."""
 
     duplicate, null, denied = "23505", "23502", ("42501",)
 
     def __init__(self, database: PostgresParticipant) -> None:
         self._database = database
-        self._use_schema("public")
+        self.decisions, self.registers, self._horizon, self._function = (
+            f"{SCHEMA}.{name}" for name in (DECISIONS, REGISTERS, HORIZON, FUNCTION)
+        )
         database.never_prepares()
-
-    def _use_schema(self, schema: str) -> None:
-        self.decisions, self.registers, self._horizon = (f"{schema}.{name}" for name in (DECISIONS, REGISTERS, HORIZON))
-        self._function = f"{schema}.{FUNCTION}"
 
     def text(self, value: str) -> str:
         return "E'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
@@ -124,39 +118,25 @@ class PostgresDialect(Dialect):
         return f"encode({column}, 'hex')"
 
     def run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
-        return self._run(session, what, f"delete from {self.registers} where false", *statements)
-
-    def _run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
-        # The statements of one message are one transaction.
-        first = (
-            f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_SECONDS}s'; "
-            f"select where concat({_DURABLE}, {WARNINGS_ON}) is null"
+        return self._database.execute_on_primary(
+            session, what, f"delete from {self.registers} where false", *statements
         )
-        try:
-            return (yield from self._database._execute(session, "; ".join([first, *statements]), what))
-        except SqlError as error:
-            if error.code == _READ_ONLY:
-                raise ConnectionBrokenError("the server is read only, expected the primary", error.code) from error
-            raise
 
     def count(self, session: Session, what: str, update: str) -> Flow[int]:
         return int((yield from self.run(session, what, update)).tag.rpartition(" ")[2])
 
-    def locate(self, session: Session) -> Flow[bool]:
-        result = yield from self._run(
+    def exists(self, session: Session) -> Flow[bool]:
+        result = yield from self._database.execute_on_primary(
             session,
             "check the log",
-            f"select coalesce((select relnamespace::regnamespace::text from pg_class where oid = "
-            f"to_regclass('{DECISIONS}')), quote_ident(current_schema()), 'public'), "
-            f"num_nulls(to_regclass('{DECISIONS}'), to_regclass('{REGISTERS}'), to_regclass('{HORIZON}'), "
-            f"to_regproc('{FUNCTION}'))",
+            f"select num_nonnulls(to_regclass('{self.decisions}'), to_regclass('{self.registers}'), "
+            f"to_regclass('{self._horizon}'), to_regproc('{self._function}')) = 4",
         )
-        ((schema, missing),) = result.rows
-        self._use_schema(schema)
-        return not int(missing)
+        return bool(result.rows[0][0] == "t")
 
     def definitions(self) -> list[str]:
         return [
+            CREATE_SCHEMA,
             f'create table if not exists {self.decisions} (gtid text collate "C" primary key, '
             "version bigint not null, settled smallint not null, record text not null)",
             f"create index if not exists quorate_unsettled on {self.decisions} (gtid) where settled = 0",
@@ -166,17 +146,17 @@ class PostgresDialect(Dialect):
             # A function keeps its plans, with every driver and behind a pooler.
             f"create or replace function {self._function}(bigint, text, text, int, int, text, bigint) returns void "
             f"language plpgsql as $$ begin {VOTE_IN_FUNCTION}, pg_advisory_xact_lock_shared({_HORIZON_LOCK}), "
-            f"{_DURABLE}; insert into {self.decisions} values ($3, $4, $5, "
+            f"{DURABLE}; insert into {self.decisions} values ($3, $4, $5, "
             f"(select $6 from {self._horizon} where last_value <= $7)); end $$",
         ]
 
     def create(self, session: Session) -> Flow[None]:
-        lock = f"select pg_advisory_xact_lock({_HORIZON_LOCK})"
-        yield from self._run(session, "check: create the log", lock, *self.definitions())
+        lock = f"select pg_advisory_xact_lock({SCHEMA_LOCK})"
+        yield from self._database.execute_on_primary(session, "check: create the log", lock, *self.definitions())
 
     def grants(self) -> str:
         return (
-            f"grant select, insert, update, delete on {self.decisions}, {self.registers} to USER; "
+            f"{GRANT_SCHEMA}; grant select, insert, update, delete on {self.decisions}, {self.registers} to USER; "
             f"grant select, update on {self._horizon} to USER"
         )
 
@@ -230,7 +210,7 @@ class XaDialect(Dialect):
     def count(self, session: Session, what: str, update: str) -> Flow[int]:
         return int((yield from self.run(session, what, update, "SELECT ROW_COUNT()")).rows[0][0])
 
-    def locate(self, session: Session) -> Flow[bool]:
+    def exists(self, session: Session) -> Flow[bool]:
         result = yield from self.run(
             session,
             "check the log",

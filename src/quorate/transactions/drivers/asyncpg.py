@@ -68,7 +68,11 @@ class AsyncpgSession:
             raise ConnectionBrokenError("the connection is lost")
         self._in_flight = True
         reads = statement.startswith("select") and ";" not in statement
-        ends = statement.startswith(_WAITS_FOR_STANDBY) or statement.endswith("; commit")
+        ends = (
+            statement.startswith(_WAITS_FOR_STANDBY)
+            or statement.endswith("; commit")
+            or "; prepare transaction" in statement
+        )
         try:
             if ends:
                 self.connection.add_log_listener(self._on_notice)

@@ -16,6 +16,8 @@ from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.participant import Branch, Participant
 
 AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
+LOCK_SECONDS = 2
+"""The time for which a statement on Quorate's own tables waits for a lock."""
 OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
 
 

@@ -44,11 +44,12 @@ from quorate.transactions.errors import (
     VotedNoError,
 )
 from quorate.transactions.executors.semaphore import Slots
-from quorate.transactions.gtid import parse
-from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
+from quorate.transactions.gtid import Gtid, parse
+from quorate.transactions.participants.database import LOCK_SECONDS, OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
+from quorate.transactions.participants.postgres_witnesses import PostgresWitnesses
 from quorate.transactions.protocol.flow import Flow, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
@@ -95,6 +96,8 @@ WARNINGS_ON = (
     "end"
 )
 """Lets the warning of a cancelled wait for the standby reach the client. See ``session.REPLICATION_WAIT``."""
+DURABLE = "case current_setting('synchronous_commit') when 'off' then set_config('synchronous_commit', 'on', true) end"
+"""Makes a commit durable, even if the application does not ask for that. Other branches rely on it."""
 _VOTE_QUERY = (
     f"select concat(pg_advisory_xact_lock_shared({{key}}), {WARNINGS_ON}, "
     "case when current_setting('synchronous_commit') in "
@@ -201,6 +204,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """The slots in which a branch has a reservation, by transaction id."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
         self._history = History(self._execute_pooled)
+        self._witnesses: PostgresWitnesses | None = None
+
+    def check_server(self) -> Flow[None]:
+        yield from super().check_server()
+        if self._witnesses is not None:
+            yield from self._witnesses.check()
 
     # ---- Begin and prepare
 
@@ -209,6 +218,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     ) -> Flow[None]:
         self._check_idle(session)
         yield from self._setup.check(session)
+        if self._witnesses is not None:
+            yield from self._witnesses.check()
         options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
         # A connection's own read-only setting counts as a declaration too.
         begun = PostgresBranch(session, "read only" in options)
@@ -278,6 +289,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             return Vote.READ_ONLY
         begun.vote_requested = begun.sent = True
         prepare = f"prepare transaction '{gid(branch)}'"
+        if self._witnesses is not None:
+            prepare = f"{self._witnesses.insert(branch.gtid)}; {prepare}"
         if not getattr(begun.session, "several", False):
             vote = yield from self._run_prepare(begun, _format_query(_VOTE_QUERY, branch))
             result = yield from self._run_prepare(begun, prepare)
@@ -532,7 +545,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
-        """Return the outcome by the branch's xid. Without an xid, only PREPARED can be determined."""
+        """Return the outcome by the branch's xid. Without an xid, only PREPARED or a witness row can be found."""
+        if not branch.token and self._witnesses is not None and (yield from self._witnesses.has(branch.gtid)):
+            return Outcome.COMMITTED
         number, position, wrote, incarnation = [*branch.token.split(" ", 3), "", "", ""][:4]
         query = f"select exists (select from pg_prepared_xacts where gid = '{gid(branch)}'), {INCARNATION}"
         status = f"pg_xact_status('{int(number)}'::xid8)" if number else "null"
@@ -566,7 +581,43 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """Return True if the server may have crashed between two incarnations. ``before`` is "" if it was unknown."""
         return before != now
 
+    # ---- Witness rows
+
+    def keep_witnesses(self) -> None:
+        self._witnesses = PostgresWitnesses(self.name, self.pool, self.execute_on_primary)
+
+    def witnesses(self, space: str, since: float) -> Flow[dict[Gtid, Outcome]]:
+        if self._witnesses is None:
+            return {}
+        return dict.fromkeys((yield from self._witnesses.committed(space, since)), Outcome.COMMITTED)
+
+    def tidy(self, before: float, space: str) -> Flow[None]:
+        if self._witnesses is not None:
+            yield from self._witnesses.tidy(before, space)
+
     # ---- Replication
+
+    def execute_on_primary(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        """Execute statements on a pooled session, as one durable transaction at READ COMMITTED.
+
+        Args:
+            session: The session.
+            what: The name of the step.
+            *statements: The statements, which are sent as one request.
+
+        Raises:
+            ConnectionBrokenError: A statement writes, and the server is read only. The pool then connects again.
+        """
+        first = (
+            f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_SECONDS}s'; "
+            f"select where concat({DURABLE}, {WARNINGS_ON}) is null"
+        )
+        try:
+            return (yield from self._execute(session, "; ".join([first, *statements]), what))
+        except SqlError as error:
+            if error.code == _READ_ONLY:
+                raise ConnectionBrokenError("the server is read only, expected the primary", error.code) from error
+            raise
 
     def incarnation(self) -> Flow[str]:
         ((position, *_),) = yield from self._on_primary("", "incarnation")

@@ -445,8 +445,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             raise
         return any(int(count) for (count,) in result.rows)
 
-    def committed_branches(self, space: str, since: float) -> Flow[list[Gtid]]:
-        """Return the space's transactions with a deadline from ``since`` on that have committed a prepared branch."""
+    def witnesses(self, space: str, since: float) -> Flow[dict[Gtid, Outcome]]:
         result = yield from self._on_source(
             "witnesses",
             f"SELECT gtrid FROM {self._table} WHERE until >= {round(since * 1000)} AND kind = {BRANCH_ROW} "
@@ -454,7 +453,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             ignore=(NO_SUCH_TABLE,),
         )
         gtids = [parse(text.decode("ascii", "replace")) for (text,) in result.rows]
-        return [gtid for gtid in gtids if gtid is not None and gtid.space == space]
+        return {gtid: Outcome.COMMITTED for gtid in gtids if gtid is not None and gtid.space == space}
 
     def _expired(self, before: float, space: str) -> str:
         """Return the query for the keys of the space's witness rows that are no longer needed.

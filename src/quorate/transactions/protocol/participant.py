@@ -275,6 +275,24 @@ class Participant(ABC):
             space: Only transactions of this space are affected.
         """
 
+    def keep_witnesses(self) -> None:
+        """Keep what ``witnesses`` needs, because the decision log is inside another participant's database."""
+
+    def witnesses(self, space: str, since: float) -> Any:
+        """Return the transactions that have committed a prepared branch here, without asking the decision log.
+
+        Recovery finds by them the decisions that the log's database has lost in a failover. A participant without this
+        method cannot reveal those.
+
+        Args:
+            space: Only transactions of this space are needed.
+            since: Only those with a deadline from this time on are needed. In seconds since the Unix epoch.
+
+        Returns:
+            A mapping of each ``Gtid`` to COMMITTED, or to PREPARED if it may still commit and ``recover`` lacks it.
+        """
+        return {}
+
     def incarnation(self) -> Any:
         """Return a string that changes whenever the system may have lost commits, as in a failover or a restore.
 

@@ -43,7 +43,7 @@ _PRODUCE_SECONDS = 30.0
 _RECORD_OVERHEAD = 16
 _GROUP, _TRANSACTION = 0, 1
 """The key types of FindCoordinator."""
-_READ_COMMITTED = 1
+_READ_UNCOMMITTED, _READ_COMMITTED = 0, 1
 
 _FENCED = frozenset(
     {
@@ -194,6 +194,33 @@ class Client:
         """Check that the cluster serves transactions of this id. A new cluster creates its transaction log then."""
         yield from _retrying(partial(self._coordinator, _TRANSACTION, transactional_id), until)
 
+    def ensure_topic(self, topic: str, until: float) -> Flow[None]:
+        """Create a topic with one partition and up to three replicas, unless it exists. Raises VotedNoError."""
+
+        def create() -> Flow[None]:
+            brokers = (yield from self._to_any_broker(Api.METADATA, 12, {"topics": []}))["brokers"]
+            row = {
+                "name": topic,
+                "num_partitions": 1,
+                "replication_factor": min(3, len(brokers)),
+                "configs": [{"name": "cleanup.policy", "value": "delete"}],
+            }
+            message = {"topics": [row], "timeout_ms": int(_ANY_BROKER_SECONDS * 1000)}
+            (found,) = (yield from self._to_any_broker(Api.CREATE_TOPICS, 7, message))["topics"]
+            if found["error_code"] not in (0, ErrorCode.TOPIC_ALREADY_EXISTS):
+                raise _error(found["error_code"], f"topic {topic}", found["error_message"])
+
+        while True:
+            try:
+                yield from self.leaders(topic, until)
+                return
+            except VotedNoError as error:
+                if error.code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION.name:
+                    raise
+                if (yield from now()) > until:
+                    raise RetriableError(f"topic {topic} was created, but is not available yet") from error
+            yield from _retrying(create, until)
+
     # ---- Requests
 
     def _request(self, address: Address, api: Api, version: int, message: Message) -> Flow[Message]:
@@ -301,21 +328,8 @@ class Client:
         The result is SUPERSEDED if the record is no longer there, or the topic may not be read.
         """
         topic, index, offset = position
-        row = {"partition": index, "fetch_offset": offset, "partition_max_bytes": 1}
-        message = {"isolation_level": _READ_COMMITTED, "topics": [{"topic": topic, "partitions": [row]}]}
-
-        def fetch() -> Flow[Message]:
-            address = yield from self._leader((topic, index), until)
-            response = yield from self._request(address, Api.FETCH, 12, message)
-            _check(response["error_code"], f"{topic}-{index}")
-            found: Message = response["responses"][0]["partitions"][0]
-            if found["error_code"]:
-                self._avoid(address)
-            _check(found["error_code"], f"{topic}-{index}")
-            return found
-
         try:
-            found = yield from _retrying(fetch, until)
+            found = yield from self._fetch((topic, index), offset, 1, _READ_COMMITTED, until)
         except VotedNoError:
             return State.SUPERSEDED
         if found["last_stable_offset"] <= offset:
@@ -329,10 +343,59 @@ class Client:
             return State.SUPERSEDED
         return State.COMMITTED
 
+    # ---- Reads
+
+    def read_since(self, partition: Partition, timestamp_ms: int, until: float) -> Flow[list[bytes]]:
+        """Return the batches from the first one with this timestamp or a later one, committed or not.
+
+        Raises VotedNoError if the topic may not be read.
+        """
+        topic, index = partition
+        row = {"partition_index": index, "timestamp": timestamp_ms}
+        message = {"replica_id": -1, "topics": [{"name": topic, "partitions": [row]}]}
+        offset = (yield from self._to_leader(partition, Api.LIST_OFFSETS, 7, message, "topics", until))["offset"]
+        chunks: list[bytes] = []
+        end = None
+        while offset >= 0 and (end is None or offset < end):
+            found = yield from self._fetch(partition, offset, REQUEST_BYTES, _READ_UNCOMMITTED, until)
+            end = found["high_watermark"] if end is None else end
+            chunks.append(bytes(found["records"] or b""))
+            following = max(
+                [offset, *(one.base_offset + one.last_offset_delta + 1 for _, one in batches.batches(chunks[-1]))]
+            )
+            if following == offset:
+                raise RetriableError(f"{topic}-{index}: the leader has no record at offset {offset} yet")
+            offset = following
+        return chunks
+
+    def _fetch(self, partition: Partition, offset: int, size: int, isolation: int, until: float) -> Flow[Message]:
+        topic, index = partition
+        row = {"partition": index, "fetch_offset": offset, "partition_max_bytes": size}
+        message = {"isolation_level": isolation, "topics": [{"topic": topic, "partitions": [row]}]}
+        return self._to_leader(partition, Api.FETCH, 12, message, "responses", until)
+
+    def _to_leader(
+        self, partition: Partition, api: Api, version: int, message: Message, topics: str, until: float
+    ) -> Flow[Message]:
+        """Send a request for one partition, and return its result, which is under ``topics`` in the response."""
+        subject = f"{partition[0]}-{partition[1]}"
+
+        def send() -> Flow[Message]:
+            address = yield from self._leader(partition, until)
+            response = yield from self._request(address, api, version, message)
+            _check(response.get("error_code", 0), subject)
+            found: Message = response[topics][0]["partitions"][0]
+            if found["error_code"]:
+                self._avoid(address)
+            _check(found["error_code"], subject)
+            return found
+
+        return _retrying(send, until)
+
     # ---- Writes
 
     def produce(self, producer: Producer, events: Sequence[Event], until: float) -> Flow[Position | None]:
-        """Write the events in the transaction, with acks=all. Return the position of one partition's first record.
+        """Write the events in the transaction, with acks=all. Return the position of the first one.
 
         Raises VotedNoError if a record is refused.
         """
@@ -353,7 +416,8 @@ class Client:
 
         while any(backlog.batches for backlog in backlogs.values()):
             yield from _retrying(send_round, until)
-        return positions[0] if positions else None
+        first = (events[0].topic, events[0].partition) if events else None
+        return next((position for position in positions if position[:2] == first), None)
 
     def _send_batches(
         self,

@@ -34,6 +34,7 @@ from quorate.transactions.participants.kafka.client import (
 )
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset
+from quorate.transactions.participants.kafka.witnesses import KafkaWitnesses
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
 from quorate.transactions.protocol.flow import Arguments, Done, Failed, Flow, gather, invoke, now, sleep
 from quorate.transactions.protocol.participant import (
@@ -75,6 +76,10 @@ class _ChangedError(ParticipantError):
 
     def __init__(self, entry: IdEntry) -> None:
         super().__init__(f"another process is finishing transaction {entry.gtid}")
+
+
+class _LostEntryError(ParticipantError):
+    """The decision log lacks the entry that a token names, as after a failover of its database."""
 
 
 class _ActiveBranch:
@@ -144,6 +149,7 @@ class KafkaParticipant(LogBackedParticipant):
         self._unique = unique
         self._log: DecisionLog | None = None
         self._space = ""
+        self._witnesses: KafkaWitnesses | None = None
         self._branches: dict[str, _ActiveBranch] = {}
         self._idle: deque[IdEntry] = deque()
         """The entries whose branches this process has finished, oldest first. The log may still have them as OPEN."""
@@ -169,6 +175,16 @@ class KafkaParticipant(LogBackedParticipant):
                 f"{self.name}: {error}; the user needs Write on the transactional ids with the prefix "
                 f"{self._transactional_id('')}"
             ) from error
+        if self._witnesses is not None:
+            yield from self._witnesses.check((yield from _soon()))
+
+    def keep_witnesses(self) -> None:
+        self._witnesses = KafkaWitnesses(self.name, self._client, f"quorate.{self._space}.{self.name}.witnesses")
+
+    def witnesses(self, space: str, since: float) -> Flow[dict[Gtid, Outcome]]:
+        if self._witnesses is None:
+            return {}
+        return (yield from self._witnesses.outcomes(since, (yield from _soon())))
 
     def release(self) -> Flow[None]:
         while self._idle:
@@ -340,6 +356,8 @@ class KafkaParticipant(LogBackedParticipant):
     ) -> Flow[Position | None]:
         """Write the events and offsets in the entry's Kafka transaction."""
         producer = _producer(entry)
+        if self._witnesses is not None:
+            events = [*events, (yield from self._witnesses.record(entry.gtid, until))]
         yield from self._client.commit_offsets(producer, offsets, until)
         return (yield from self._client.produce(producer, events, until))
 
@@ -577,7 +595,10 @@ class KafkaParticipant(LogBackedParticipant):
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         """Return the branch's outcome. If it has given up its entry, that is the outcome in its decision record."""
-        entry = yield from self._find(branch)
+        try:
+            entry = yield from self._find(branch)
+        except _LostEntryError:
+            return Outcome.UNKNOWN
         if entry is not None and entry.is_unfinished:
             if (yield from self._has_committed(entry)):
                 return Outcome.COMMITTED
@@ -661,7 +682,7 @@ class KafkaParticipant(LogBackedParticipant):
             "read the entry", self._decisions.read_register, self.name, name
         )
         if register is None or register.version < int(version):
-            raise ParticipantError(f"the decision log does not have version {version} of the register {name}")
+            raise _LostEntryError(f"the decision log does not have version {version} of the register {name}")
         entry = entries.unpack(register)
         return entry if entry.gtid == branch.gtid else None
 
