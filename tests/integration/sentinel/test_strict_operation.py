@@ -9,6 +9,7 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
+import redis
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
 
@@ -175,3 +176,38 @@ def test_stalled_replica_needs_no_full_sync(kind: str, tmp_path: Path) -> None:
         until(lambda: stalled.try_execute("DBSIZE") == 201, "the replica has caught up")
         assert master.info("stats")["sync_full"] == before
         until(lambda: master.info()["repl_backlog_size"] == 1 << 20, "the backlog has its configured size")
+
+
+def test_replica_that_cannot_save_or_has_priority_0_is_never_promoted(kind: str, tmp_path: Path) -> None:
+    settings = {**SNAPSHOTS, "replica-ignore-disk-write-errors": "yes"}
+    with Fleet(tmp_path, [STRICT], 2, kind, down_after_ms=NEVER_MS, settings=settings) as fleet:
+        (sentinel,), (master, full, barred) = fleet.sentinels, fleet.servers
+        assert write(until_attached(fleet), "key")
+
+        def until_reason(text: str) -> None:
+            until(lambda: text in str(sentinel.execute("SENTINEL", "HEALTH")), f"the health check says {text!r}")
+
+        barred.execute("CONFIG", "SET", "replica-priority", 0)
+        with pytest.raises(redis.ResponseError, match="replica-priority 0"):
+            sentinel.execute("SENTINEL", "RECOVER", MASTER_NAME, *barred.address)
+        (full.folder / "dump.rdb").unlink(missing_ok=True)
+        (full.folder / "dump.rdb").mkdir()
+        full.execute("BGSAVE")
+        until(lambda: not full.responds(), "the replica replies MISCONF")
+        set_down_after(fleet, 500)
+        until_reason(f"{full.port} is down")
+        until_reason(f"{barred.port} has replica-priority 0")
+        with pytest.raises(redis.ResponseError, match="NOFAILOVER"):
+            sentinel.execute("SENTINEL", "CKQUORUM", MASTER_NAME)
+        with pytest.raises(redis.ResponseError, match=r"NOGOODSLAVE|INPROG"):
+            sentinel.execute("SENTINEL", "FAILOVER", MASTER_NAME)
+
+        start = len(sentinel.log())
+        master.kill()
+        until(lambda: "-failover-abort-no-good-slave" in sentinel.log()[start:], "the failover is aborted")
+        assert [server.info()["role"] for server in (full, barred)] == ["slave"] * 2
+        assert sentinel.log().count("becomes the master") == 1
+        barred.execute("CONFIG", "SET", "replica-priority", 1)
+        (full.folder / "dump.rdb").rmdir()
+        full.execute("SAVE")
+        assert fleet.switched(master).execute("GET", "key") == "value"

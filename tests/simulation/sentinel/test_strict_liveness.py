@@ -3,7 +3,7 @@
 from itertools import permutations
 
 import pytest
-from tests.simulation.sentinel.scenario import FIRST
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_health import until_all_say
 from tests.simulation.sentinel.test_strict import Strict
 
@@ -27,7 +27,7 @@ def until_recovered(scenario: Strict) -> None:
     scenario.assert_nothing_lost()
 
 
-def block(scenario: Strict, one: int, *others: int) -> None:
+def block(scenario: Scenario, one: int, *others: int) -> None:
     machines = scenario.world.machines
     for other in others:
         scenario.world.network.block(machines[one], machines[other])

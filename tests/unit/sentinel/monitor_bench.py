@@ -236,6 +236,8 @@ class Server(Peer):
                 return [b"subscribe", channel.encode(), 1]
             case ["PUBLISH", _, payload]:
                 self.publish([b"message", b"__sentinel__:hello", payload.encode()])
+            case ["CONFIG", "GET", "replica-priority"]:
+                return [b"replica-priority", b"%d" % self.priority]
             case ["CONFIG", "GET", name]:
                 return [name.encode(), self.settings[name].encode()]
             case ["CONFIG", "SET", *pairs]:

@@ -12,6 +12,7 @@ from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle
 
 NO_QUORUM, NO_LEADER, NO_SET, NO_REPLICA = "no-quorum", "no-leader", "no-set", "no-replica"
+NO_REPLICATION = "no-replication"
 UNUSABLE_MASTER, TILT, STORAGE, DELAYED = "unusable-master", "tilt", "storage", "delayed"
 DELAY_MAX = 5000 * MILLISECOND
 """The longest delay of a failover that counts as normal."""

@@ -542,7 +542,8 @@ class RedisServer:
     def _on_config(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:
         what = what.upper()
         if what == b"GET":
-            return [word for name in arguments if name in self.settings for word in (name, self.settings[name])]
+            settings = {**self.settings, b"replica-priority": b"%d" % self.priority}
+            return [word for name in arguments if name in settings for word in (name, settings[name])]
         if what == b"SET":
             changes = dict(zip(arguments[::2], arguments[1::2], strict=True))
             if changes.keys() - self.settings.keys():

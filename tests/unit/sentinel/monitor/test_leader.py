@@ -239,8 +239,10 @@ def test_replica_that_may_have_lost_its_data_leaves_and_joins_as_a_new_one(how: 
 
 
 @pytest.mark.parametrize("how", ["hung", "unreachable"])
-@pytest.mark.parametrize("other_linked", [False, True])
-def test_silent_replica_is_excluded_only_while_another_one_is_attached(how: str, other_linked: bool) -> None:
+@pytest.mark.parametrize(("other_linked", "receives"), [(False, True), (True, False), (True, True)])
+def test_silent_replica_is_excluded_only_while_another_one_receives_writes(
+    how: str, other_linked: bool, receives: bool
+) -> None:
     bench = StrictBench()
     silent, other = bench.replicas
     bench.server.listed, other.link_up = [silent.address], other_linked
@@ -248,8 +250,9 @@ def test_silent_replica_is_excluded_only_while_another_one_is_attached(how: str,
     (silent.hang if how == "hung" else silent.kill)()
     bench.go(180)
     assert bench.steps() == ""
+    other.offset += receives
     bench.go(100)
-    assert bench.steps() == "attach:3 cut:1" * other_linked
+    assert bench.steps() == "attach:3 cut:1" * (other_linked and receives)
 
 
 def test_exclusion_waits_only_briefly_for_the_other_replicas() -> None:
@@ -470,6 +473,80 @@ def test_fence_is_removed_while_an_unreachable_master_may_still_work() -> None:
     assert (bench.view.master, fenced.master) == (member(bench.server), bench.server.address)
 
 
+# ---- Servers that must not be promoted
+
+MISCONF = ReplyError("MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk")
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"), [({"replies": {"PING": MISCONF}}, "is down"), ({"priority": 0}, "has replica-priority 0")]
+)
+def test_health_and_every_kind_of_failover_reject_the_same_replicas(state: State, reason: str) -> None:
+    bench = StrictBench(down_after_ms=100).settled()
+    for replica in bench.replicas:
+        replica.change(**state)
+    bench.go(130)
+    assert bench.obstacle.startswith("no-replica")
+    assert f"10.0.0.2:6379 {reason}, and 10.0.0.3:6379 {reason}" in bench.obstacle
+    with pytest.raises(CommandError, match="NOGOODSLAVE"):
+        bench.request_failover()
+    replies = bench.recover(bench.replicas[0])
+    bench.until(lambda: replies)
+    assert isinstance(replies[0], ReplyError)
+    bench.server.kill()
+    bench.until("+try-failover")
+    bench.go(50)
+    assert (bench.view.master, len(bench.events["+try-failover"])) == (member(bench.server), 1)
+    bench.replicas[1].change(replies={}, priority=100)
+    bench.until("+switch-master", 100)
+    assert bench.announced == bench.replicas[1].address
+
+
+def test_priority_that_has_just_changed_counts() -> None:
+    bench = StrictBench(down_after_ms=4000)
+    first, second = bench.replicas
+    first.change(priority=1, latency=3 * MILLISECOND)
+    bench.start().go(50)
+    first.priority = 0
+    bench.request_failover()
+    bench.until("+switch-master", 100)
+    assert bench.announced == second.address
+    bench.go(50)
+    first.priority = 1
+    replies = bench.recover(first)
+    bench.until(lambda: replies)
+    assert replies == [None]
+
+
+def test_replica_with_priority_0_that_restarts_as_a_master_is_not_chosen_until_that_changes() -> None:
+    bench = StrictBench(1)
+    bench.initial = InSyncSet(1, member(bench.server), (), at(100))
+    stray = bench.replicas[0]
+    stray.change(master=None, priority=0)
+    bench.server.running = False
+    bench.start().until("+try-failover")
+    bench.go(20)
+    assert "10.0.0.2:6379 has replica-priority 0" in bench.obstacle
+    stray.priority = 100
+    bench.until("+switch-master", 100)
+
+
+@pytest.mark.parametrize(("barred", "cause"), [(True, "no-replica "), (False, "no-replication ")])
+def test_replica_may_lag_but_must_receive_writes(barred: bool, cause: str) -> None:
+    bench = StrictBench(down_after_ms=1000)
+    ahead, lagging = bench.replicas
+    ahead.priority = 0 if barred else 100
+    bench.settled()
+    for offset in range(200, 800, 100):
+        bench.server.offset, ahead.offset, lagging.offset = offset, offset - 10, offset - 20
+        bench.skip(300)
+        assert bench.obstacle == ""
+    for _ in range(6):
+        ahead.offset += barred
+        bench.skip(300)
+    assert bench.obstacle.startswith(cause)
+
+
 # ---- SENTINEL FAILOVER
 
 
@@ -557,7 +634,7 @@ def test_planned_failover_is_aborted_if_one_of_its_servers_dies(dead: str) -> No
     bench.request_failover()
     bench.go(10)
     (bench.server if dead == "master" else bench.replicas[0]).kill()
-    bench.until(TIMEOUT, 40)
+    bench.until(TIMEOUT if dead == "master" else NO_REPLICA, 40)
     assert (bench.view.master, bench.announced) == (member(bench.server), bench.server.address)
 
 
@@ -680,10 +757,11 @@ def test_recover_stops_the_old_master_from_confirming_before_it_commits(
 def test_recover_without_a_set_stops_only_masters_that_have_replicas(listed: list[Address]) -> None:
     bench = unset({"listed": listed}, {"replid": OTHER})
     bench.env.transactions.clear()
-    bench.server.listed = []
     replies = bench.recover(bench.replicas[0])
+    bench.until(bench.steps)
+    bench.server.listed = []
     bench.until(lambda: replies)
-    assert bench.steps().startswith("refuse:1 refuse:2" if listed else "refuse:2")
+    assert [*dict.fromkeys(bench.steps().split())][: 1 + len(listed)] == ["refuse:1"] * len(listed) + ["refuse:2"]
 
 
 def test_set_is_not_started_while_another_group_has_a_server() -> None:
@@ -741,6 +819,8 @@ def test_unfinished_recover_gets_an_error(end: str, error: str) -> None:
     if end == "timeout":
         bench.skip(10_000)
         assert "did not become the master" in bench.problems
+        bench.replicas[0].loading = False
+        bench.go(120)
         assert bench.request_failover() == [None]
     elif end == "repeat":
         bench.recover(bench.replicas[0])

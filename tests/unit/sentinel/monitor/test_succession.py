@@ -34,7 +34,7 @@ def failing(first: State, second: State, recorded: State, floor: int = 0) -> Str
         ({}, {}, {}, 0, 100, True),
         ({}, {"priority": 1}, {}, 1, 100, True),
         ({"priority": 0}, {}, {}, 1, 100, True),
-        ({"priority": 0, "offset": 101}, {}, {}, 0, 101, True),
+        ({"priority": 200, "offset": 101}, {}, {}, 0, 101, True),
         ({"offset": 999, "replid": OTHER}, {}, {"foreign": OTHER}, 1, 100, True),
         (BROKEN | {"replid": OTHER}, {}, {"foreign": OTHER}, 1, 100, True),
         (ABSENT, {}, {"ceiling": at(100)}, 1, 100, False),
@@ -69,6 +69,7 @@ def test_successor_reaches_the_highest_bound(
     ("first", "recorded", "floor", "reason"),
     [
         ({}, {}, 101, "no replica has all acknowledged writes; SENTINEL"),
+        ({"priority": 0, "offset": 101}, {}, 0, "can be promoted: 10.0.0.2:6379 has replica-priority 0; the sentinels"),
         (ABSENT, {}, 0, "may have acknowledged writes, and is not available"),
         (ABSENT, {"ceiling": at(101)}, 0, "no replica has all"),
         (ABSENT, {"ceiling": at(50), "loading": True}, 0, "may have acknowledged writes, and is not available"),

@@ -39,7 +39,19 @@ def random_id(env: Environment) -> int:
 class Channel:
     """One end of the sessions with the sentinel ``peer_id``."""
 
-    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "error", "open", "peer_id", "sid", "status")
+    __slots__ = (
+        "_env",
+        "_nonce",
+        "_peer_nonce",
+        "_received",
+        "_sent",
+        "error",
+        "led_at",
+        "open",
+        "peer_id",
+        "sid",
+        "status",
+    )
 
     def __init__(self, env: Environment, peer_id: str) -> None:
         self._env = env
@@ -48,6 +60,8 @@ class Channel:
         """The number under which the core is connected to the peer, or 0."""
         self.error: str | None = None
         """The reason why the peer refused the last packet, or None."""
+        self.led_at = 0
+        """The time at which the peer last became this sentinel's leader, or 0."""
         self._peer_nonce = 0
         self.reset()
 

@@ -10,7 +10,7 @@ from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, Agreemen
 from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, NOTE_MAX, Channel, Status, random_id
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.agreement.voters import VoterRules
-from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.instances import S_DOWN, Master
 from quorate.sentinel.monitor.services import Services
 
 __all__ = ["VALUE_MAX", "Agreement", "AgreementListener"]
@@ -33,7 +33,7 @@ class AgreementListener(Protocol):
         """Handle a change of ``leading`` or ``leader``. Between two terms, ``leading`` is False once."""
 
     def note(self) -> bytes:
-        """Return the text for ``Channel.status`` at the other sentinels. The next heartbeats carry it."""
+        """Return the text for ``Channel.status`` at the other sentinels."""
 
 
 class Transport(Protocol):
@@ -116,21 +116,25 @@ class Agreement:
         self._touch()
 
     def hand_over(self, sentinel_id: str = "") -> bool:
-        """Pass the leadership to a connected voter: the given one, or else the next in turn. Return False if none."""
+        """Pass the leadership to a connected voter: the given one, or else the one that has not led for the longest.
+
+        Every voter thus gets a turn, even if only some of them have links to each other. Return False if there is none.
+        """
         replica = self.replica
         if replica is None or not replica.peer.leading:
             return False
-        sids = [
-            channel.sid
+        down = [runid for runid, sentinel in self.master.sentinels.items() if sentinel.flags & S_DOWN]
+        ranks = [
+            (channel.peer_id in down, channel.led_at, channel.sid)
             for channel in self.channels.values()
             if channel.sid in replica.log.sids and sentinel_id in ("", channel.peer_id)
         ]
-        if not sids:
+        if not ranks:
             return False
         replica.peer.tick(self._env.now())
         self._touch()
         if replica.peer.leading:
-            replica.peer.hand_over(min(sids, key=lambda sid: (sid < replica.voter.sid, sid)))
+            replica.peer.hand_over(min(ranks)[-1])
         return True
 
     def problem(self) -> str | None:
@@ -206,7 +210,15 @@ class Agreement:
         self._report()
 
     def update_note(self) -> None:
-        self._status = self._status._replace(note=self._listener.note()[:NOTE_MAX])
+        self._set_status(self._status._replace(note=self._listener.note()[:NOTE_MAX]))
+
+    def _set_status(self, status: Status) -> None:
+        """Send a changed status at once, because followers exchange no heartbeats."""
+        if status != self._status:
+            self._status = status
+            for channel in self.channels.values():
+                if channel.open:
+                    self._send(self, channel.peer_id, channel.pack(status))
 
     def _voters_complete(self, replica: Replica) -> bool:
         """Return whether the voters are exactly this member and those that are connected to it."""
@@ -397,13 +409,12 @@ class Agreement:
                 leader = next((one.peer_id for one in leaders if one.status.flags & ESTABLISHED), "")
             flags = LEADS * replica.role.ready | ESTABLISHED * leading
         if flags != self._status.flags:
-            self._status = self._status._replace(flags=flags, note=b"")  # A note belongs to one role.
-            for channel in self.channels.values():
-                if channel.open:
-                    self._send(self, channel.peer_id, channel.pack(self._status))
+            self._set_status(self._status._replace(flags=flags, note=b""))  # A note belongs to one role.
         if (leading, leader) != (self.leading, self.leader):
             if leader:
                 log.info("sentinel %s leads strict master %s", leader, self.master.name)
+            if leader in self.channels:
+                self.channels[leader].led_at = self._env.now()
             self.leading, self.leader = leading, leader
             calls.append(self._listener.leader_changed)
         if not leading:

@@ -14,5 +14,5 @@ The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, an
 * ``succession`` chooses the next master, and ``backlog`` lets a replica that was excluded catch up.
 
 ``mode`` connects the leader to the agreement, the commands and the events. ``health`` says whether a failover is
-possible.
+possible, and ``reachability`` tells the leader which servers the other sentinels have lost.
 """

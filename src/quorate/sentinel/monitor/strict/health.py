@@ -2,17 +2,19 @@
 
 Only the leader can tell, because only it has checked and claimed the servers. Each sentinel attaches a note to its
 packets for the other voters. The leader's note is its finding, which the others repeat. Their notes say whether they
-can take part in a failover.
+can take part in a failover, and which servers they cannot reach (``reachability``).
 """
 
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import health
+from quorate.sentinel.monitor.agreement.channel import Status
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING
 from quorate.sentinel.monitor.instances import S_DOWN, Master
 from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.monitor.strict import reachability
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor
@@ -36,10 +38,18 @@ def set_obstacle(view: InSyncSet, servers: Servers, successor: Successor | NoSuc
     if not gone and session is not None and session.refused and servers.of(view.master) is None:
         return Obstacle(health.UNUSABLE_MASTER, "the leader has no control of the master")
     if isinstance(successor, Successor):
+        replicas = [one for member in view.replicas if (one := servers.replica(member))]
+        if replicas and all(map(servers.stalled, replicas)):
+            return Obstacle(health.NO_REPLICATION, "no replica receives the master's writes, so none can be confirmed")
         return None
     if gone:
         return Obstacle(health.NO_REPLICA, f"the master is lost, and {successor.reason}; {successor.advice}")
     return Obstacle(health.NO_REPLICA, successor.reason if view.replicas else "the in-sync set has no replica")
+
+
+def _has_obstacle(status: Status) -> bool:
+    """Return whether a follower's note says that it cannot take part in a failover."""
+    return bool(status.note) and not status.flags and not status.note.startswith(reachability.DOWN)
 
 
 class Findings:
@@ -75,11 +85,11 @@ class Findings:
         cause, _, reason = note.decode("utf-8", "replace").partition(" ")
         return None if note == POSSIBLE else Obstacle(cause, reason)
 
-    def note(self, agreement: Agreement, check: SetCheck | None) -> bytes:
-        """Return the note for the other voters."""
+    def note(self, agreement: Agreement, check: SetCheck | None, down: list[str]) -> bytes:
+        """Return the note for the other voters. ``down`` has the run ids of the members that are down here."""
         found = self.obstacle(agreement, check) if check else health.process_obstacle(self._services, "a voter")
         if found is None:
-            return POSSIBLE if check else b""
+            return POSSIBLE if check else reachability.note(agreement, down)
         return " ".join(found).encode("utf-8", "replace")
 
     def _sentinel_obstacle(self, agreement: Agreement) -> Obstacle | None:
@@ -90,7 +100,7 @@ class Findings:
             f"sentinel {sentinel.address} {NOT_MONITORING if channel.error else 'is in TILT mode or cannot save'}"
             for sentinel in master.sentinels.values()
             if (channel := agreement.channels.get(sentinel.runid)) is not None and not sentinel.flags & S_DOWN
-            if channel.error == NOT_MONITORING or (channel.status.note and not channel.status.flags)
+            if channel.error == NOT_MONITORING or _has_obstacle(channel.status)
         ]
         able = health.usable_sentinels(master) - len(unable)
         if able < master.config.quorum or 2 * able <= len(master.sentinels) + 1:

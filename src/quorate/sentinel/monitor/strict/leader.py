@@ -13,12 +13,14 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.monitor.health import DELAY_MAX, DELAYED
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.backlog import Backlog
 from quorate.sentinel.monitor.strict.health import set_obstacle
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
+from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor, find_successor, upper_bound
@@ -49,7 +51,10 @@ REPEAT_AFTER = 5000 * MILLISECOND
 """The interval at which the password is set again while a replica has no link."""
 RECOVERY_TIMEOUT = 10_000 * MILLISECOND
 RESIGN_AFTER_MS = 5000
-"""A leader that has had no master for this long beyond down-after-milliseconds lets another sentinel try."""
+"""A leader that has lacked a server that it needs for this long beyond down-after-milliseconds lets another one try."""
+OVERRULE_AFTER = 1200 * MILLISECOND
+"""The time for which the other sentinels must have lost a master that the leader reaches. It exceeds two of their
+polls, so that their notes also cover the replicas."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")
 
@@ -62,6 +67,9 @@ class LeaderListener(Protocol):
 
     def resign(self) -> None:
         """Let another sentinel lead, if there is one."""
+
+    def down_for_quorum(self, runid: str) -> bool:
+        """Return whether a member is down for a quorum of the other sentinels."""
 
     def report(self, problem: str) -> None:
         """Tell the operator of a problem. The leader may repeat it often."""
@@ -88,7 +96,9 @@ class Leader:
         self._master = master
         self._listener = listener
         self._view = view
-        self._servers = Servers(services.env, master, group, services.resolver, self.wake, listener.report)
+        self._servers = Servers(
+            services.env, master, group, services.resolver, self.wake, listener.report, listener.down_for_quorum
+        )
         self._password = self._new_password()
         self._task: Callable[[], None] | None = None
         """The next step of the task in progress."""
@@ -99,6 +109,8 @@ class Leader:
         self._backlog: Backlog | None = None
         self._unlinked_since: dict[str, int] = {}
         """By run id, the time since which a replica has had the password, but no link."""
+        self._overruled_at = 0
+        """The time since which the master has been down for a quorum of the others and the set is unchanged, or 0."""
         self._commit_deadline = 0
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
@@ -128,7 +140,10 @@ class Leader:
 
     def obstacle(self) -> Obstacle | None:
         """Return why the servers would allow no failover now, or None."""
-        return set_obstacle(self._view, self._servers, self._successor())
+        found = set_obstacle(self._view, self._servers, self._successor())
+        if found is None and self._overruled_for() > DELAY_MAX:
+            return Obstacle(DELAYED, f"{self._view.master} is down for a quorum, and has not been replaced")
+        return found
 
     def _step(self) -> None:
         self._timer = None
@@ -182,6 +197,7 @@ class Leader:
 
         def done() -> None:
             self._view, self._elected, self._committing = value, True, False
+            self._overruled_at = 0
             if then is not None:
                 then()
             self.wake()
@@ -197,9 +213,11 @@ class Leader:
             return
         session = self._admit(master)
         self._attach(master, session is not None)
+        needed = self._view.members if self._overruled_for() > OVERRULE_AFTER else (master,)
+        if any(self._servers.silent_for(member) > self._resign_timeout_ms for member in needed):
+            self._listener.resign()
+            return
         if session is None:
-            if self._servers.silent_for(master) > self._resign_timeout_ms:
-                self._listener.resign()
             return
         if not self._listener.serving(session.instance, self._view.epoch):
             self._commit(self._view._replace(epoch=self._next_epoch()))
@@ -352,9 +370,12 @@ class Leader:
         """Return whether a replica must be excluded.
 
         One whose process has ended is excluded at once, because the master may be the next to restart. A silent one
-        keeps its link while no other is attached: it may still be acknowledging writes.
+        may be the only one that acknowledges writes, so it keeps its link until another has received a later write.
         """
-        return self._has_ended(member, master) or (self._servers.silent(member) and bool(self._linked()))
+        # The silence began up to two polls after the last reply.
+        since = self._env.now() - self._servers.silent_for(member) * MILLISECOND + 2 * self._period
+        replaced = self._servers.silent(member) and any(other.advanced_at > since for _, other in self._linked())
+        return replaced or self._has_ended(member, master)
 
     def _begin_exclusion(self, master: Session) -> bool:
         """Change the password if replicas must be excluded (Exclude)."""
@@ -454,17 +475,29 @@ class Leader:
 
     def _is_down(self, master: SetMember) -> bool:
         record = self._servers.record(master)
+        if self._servers.restarted(master):
+            return True
+        if record is self._master:
+            return bool(record.flags & O_DOWN)
         # The other sentinels are not asked about a master that has not been announced yet.
-        flag = O_DOWN if record is self._master else S_DOWN
-        return self._servers.restarted(master) or (record is not None and bool(record.flags & flag))
+        return record is not None and is_down(record, self._env.now())
+
+    def _overruled_for(self) -> int:
+        return self._overruled_at and self._env.now() - self._overruled_at
 
     def _begin_failover(self, master: SetMember) -> bool:
-        if not self._is_down(master):
+        now = self._env.now()
+        self._overruled_at = (self._overruled_at or now) if self._servers.down_for_quorum(master.runid) else 0
+        if self._is_down(master):
+            due = now >= self._master.retry_at or isinstance(self._successor(), Successor)
+        elif self._overruled_for() > OVERRULE_AFTER and now >= self._master.retry_at:
+            # The master may still confirm writes, and each attempt interrupts that. The notes cover only members.
+            due = isinstance(successor := self._successor(), Successor) and successor.member is not None
+        else:
             return False
-        if self._env.now() < self._master.retry_at and isinstance(self._successor(), NoSuccessor):
-            return False
-        self._start_failover()
-        return True
+        if due:
+            self._start_failover()
+        return due
 
     def _start_failover(self, planned: bool = False) -> None:
         self._listener.failover_started(self._view.epoch + 1, planned)
@@ -544,23 +577,27 @@ class Leader:
                 raise CommandError(f"NOGOODSLAVE No suitable replica to promote: {successor.reason}")
             self._start_failover(planned=True)
             return
-        found = [
-            (member, session)
-            for member in self._view.replicas
-            if (session := self._servers.replica(member)) and session.info.priority and not self._servers.silent(member)
-            if member.ceiling is None
-        ]
-        if not found:
+        if (target := self._choose_target()) is None:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")
-        target = min(found, key=lambda one: self._preference(one[1]))[0]
         limit_ms = min(PAUSE_MAX_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
 
         def begin() -> None:
             self._listener.failover_started(self._view.epoch + 1, planned=True)
-            self._begin(lambda: self._hand_over(master, target, limit_ms), max(limit_ms, 1) * MILLISECOND)
+            since = self._env.now()
+            self._begin(lambda: self._hand_over(master, target, since, limit_ms), max(limit_ms, 1) * MILLISECOND)
 
         # A leader that has lost its majority must not stop a healthy master.
         self._commit(self._view._replace(epoch=self._next_epoch()), begin)
+
+    def _choose_target(self, chosen: SetMember | None = None) -> SetMember | None:
+        """Return the best replica for a planned failover. An earlier choice stands while it can be promoted."""
+        found = [
+            (member, session)
+            for member in self._view.replicas
+            if (session := self._servers.replica(member)) and not self._servers.objection(session, self._view)
+            if member.ceiling is None
+        ]
+        return min(found, key=lambda one: (one[0] != chosen, self._preference(one[1])))[0] if found else None
 
     def _preference(self, session: Session) -> tuple[bool, int, int, int]:
         """Rank by link, by priority, by the number of servers that could not load its snapshots, and by offset."""
@@ -568,17 +605,26 @@ class Leader:
         incompatible = sum([not can_load_rdb(one.info.version, info.version) for one in self._servers])
         return not info.link_up, info.priority, incompatible, -info.offset
 
-    def _hand_over(self, master: SetMember, target: SetMember, limit_ms: int) -> None:
-        """Pause the master, detach it once ``target`` has caught up (Fence), and swap their roles (Handover)."""
+    def _hand_over(self, master: SetMember, chosen: SetMember, since: int, limit_ms: int) -> None:
+        """Pause the master, detach it once a replica has caught up (Fence), and swap their roles (Handover).
+
+        Only an INFO from after ``since`` counts, because the operator may have just changed the replica's priority.
+        """
+        target = self._choose_target(chosen)
+        if target is None:
+            log.warning("%s stays the master of %s: no replica can be promoted", master, self._master.name)
+            self._abort(NO_GOOD_SLAVE)
+            return
         old, new = self._servers.of(master), self._servers.replica(target)
-        caught_up = old is not None and new is not None and target.has_reached(new.info, old.info.offset)
+        assert new is not None
+        caught_up = old is not None and new.info_sent_at >= since and target.has_reached(new.info, old.info.offset)
         if old is not None and old.detached and caught_up:
             self._succeed(target, (*self._view.without(target), master), _position(old.info))
         elif self._env.now() >= self._deadline:
             reason = "it does not reply" if old is None or old.busy else f"{target} did not catch up in time"
             log.warning("%s stays the master of %s: %s", master, self._master.name, reason)
             self._abort(SLAVE_TIMEOUT)
-        elif old is not None and new is not None and old.ready:
+        elif old is not None and old.ready:
             if self._paused.get(old) != 0:
                 if not new.info.link_up:
                     return
@@ -629,24 +675,31 @@ class Leader:
             reply(ReplyError("INPROG The in-sync set is being changed"))
         elif session is None:
             reply(ReplyError("ERR No such server; add it with SENTINEL ADD-REPLICA"))
-        elif not session.info.runid or session.instance.flags & S_DOWN:
+        elif not session.info.runid or is_down(session.instance, self._env.now()):
             reply(NOT_AVAILABLE)
         else:
             log.warning("SENTINEL RECOVER makes %s the master of %s", session.instance.address, self._master.name)
             self._end_recovery(ReplyError("ERR A later SENTINEL RECOVER has replaced this one"))
             self._recovery_reply = reply
             self._servers.adopt(session)
-            self._begin(lambda: self._recover(session), RECOVERY_TIMEOUT)
+            since = self._env.now()
+            self._begin(lambda: self._recover(session, since), RECOVERY_TIMEOUT)
 
     def _end_recovery(self, error: ReplyError | None = None) -> None:
         reply, self._recovery_reply = self._recovery_reply, None
         if reply is not None:
             self._env.call_soon(lambda: reply(error))  # The reply runs the client's next command.
 
-    def _recover(self, session: Session) -> None:
+    def _recover(self, session: Session, since: int) -> None:
         if self._env.now() >= self._deadline:
             self._listener.report(f"{session.instance.address} did not become the master, because it is not available")
             self._end_recovery(NOT_AVAILABLE)
+            self._abort(NO_GOOD_SLAVE)
+        elif session.info_sent_at < since:
+            session.poll(since)  # The operator may have just changed its priority.
+        elif session.ready and (objection := self._servers.objection(session, self._view)):
+            log.warning("SENTINEL RECOVER is refused: %s", objection)
+            self._end_recovery(ReplyError(f"NOGOODSLAVE The server cannot be promoted: {objection}"))
             self._abort(NO_GOOD_SLAVE)
         elif session.ready:
             # An old master must not confirm writes after the commit, even if the new one fails before its promotion.

@@ -14,6 +14,7 @@ from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica
 from quorate.sentinel.monitor.replicaof import log_divergence
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.monitor.strict import reachability
 from quorate.sentinel.monitor.strict.health import Findings
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
@@ -76,7 +77,15 @@ class StrictMode:
     # ---- AgreementListener
 
     def note(self) -> bytes:
-        return self._findings.note(self._agreement, self._leader.obstacle if self._leader else None)
+        servers, now = (self._master, *self._master.replicas.values()), self._env.now()
+        down = [
+            member.runid
+            for server in servers
+            if reachability.is_down(server, now)
+            for member in self.in_sync.members
+            if self._resolver.same(server.address, member.host, member.port)
+        ]
+        return self._findings.note(self._agreement, self._leader.obstacle if self._leader else None, down)
 
     def value_changed(self) -> None:
         old, self.in_sync = self.in_sync, self._decode()
@@ -143,6 +152,9 @@ class StrictMode:
 
     def resign(self) -> None:
         self._agreement.hand_over()
+
+    def down_for_quorum(self, runid: str) -> bool:
+        return reachability.is_down_for_quorum(self._agreement, runid)
 
     def report(self, problem: str) -> None:
         now = self._env.now()

@@ -56,6 +56,11 @@ def check_server(replies: Sequence[Value]) -> tuple[str, list[str], LinkLimits]:
     return epoch[1], users, LinkLimits(buffer_bytes, parse_number(timeout[1]) * 1000 * MILLISECOND)
 
 
+def parse_priority(reply: Value) -> int:
+    """Parse the reply to ``CONFIG GET replica-priority``. An error counts as 0, which prevents a promotion."""
+    return parse_number("".join(_words(reply)[1:]))
+
+
 def user_queries(users: Sequence[str], renamed: Mapping[str, str]) -> list[Command]:
     """Return the queries for each user's flags and rights. ``renamed`` has the ``rename-command`` settings."""
     commands = [(renamed.get(str(name).lower(), name), *arguments) for name, *arguments in FORBIDDEN.values()]

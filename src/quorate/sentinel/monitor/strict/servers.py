@@ -8,10 +8,13 @@ from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.orders import Claim
+from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.session import REFUSED_DELAY, Session
 
 SURVEY_TIMEOUT = 1000 * MILLISECOND
 """The longest time for which a new leader looks for other groups before it claims a server that has no epoch."""
+STALL_MIN = 1000 * MILLISECOND
+"""The shortest time without progress after which a replica has stalled. It is otherwise down-after-milliseconds."""
 
 
 class Servers:
@@ -25,6 +28,7 @@ class Servers:
         resolver: HostResolver,
         changed: Callable[[], None],
         report: Callable[[str], None],
+        down_for_quorum: Callable[[str], bool],
     ) -> None:
         self._env = env
         self._master = master
@@ -32,6 +36,8 @@ class Servers:
         self._resolver = resolver
         self._changed = changed
         self._report = report
+        self.down_for_quorum = down_for_quorum
+        """Returns whether the member with a run id is down for a quorum of the other sentinels."""
         self._sessions: dict[InstanceLink, Session] = {}
         self.started_at = env.now()
         self._adopted: set[str] = set()
@@ -58,6 +64,11 @@ class Servers:
             if session.found is not None and (session.found.group or not self._surveying()):
                 self._claim(session, view, session.found.group, session.found.epoch)
             session.poll(since)
+        source = view.master and self.of(view.master)
+        for member in view.replicas:
+            if replica := self.replica(member):
+                behind = source is not None and not member.has_reached(replica.info, source.info.offset)
+                replica.behind_since = (replica.behind_since or self._env.now()) if behind else 0
 
     def _surveying(self) -> bool:
         """Return whether this leader is new, and a server may be about to show the epoch of another group."""
@@ -146,3 +157,32 @@ class Servers:
 
     def silent(self, member: SetMember) -> bool:
         return self.silent_for(member) > self._master.down_after_ms
+
+    def stalled(self, replica: Session) -> bool:
+        """Return whether a replica does not receive the master's writes. Its link can look intact for repl-timeout."""
+        limit = max(self._master.down_after_ms * MILLISECOND, STALL_MIN)
+        return bool(replica.behind_since) and replica.info_sent_at - replica.behind_since > limit
+
+    def reachable(self, member: SetMember) -> bool:
+        """Return whether this run of a server has a claimed session, and is not down."""
+        session = self.of(member)
+        return session is not None and not is_down(session.instance, self._env.now())
+
+    def objection(self, session: Session, view: InSyncSet) -> str:
+        """Return why a server must not become the master, whatever data it has, or an empty string.
+
+        Every failover and the health checks use this one rule. It rejects each server that would be replaced at once.
+        """
+        now, address = self._env.now(), session.instance.address
+        if not session.claimed:
+            return f"{address} is not available"
+        if session.loading:
+            return f"{address} is loading its data"
+        if not session.priority:
+            return f"{address} has replica-priority 0"
+        if is_down(session.instance, now) or now - session.replied_at > self._master.down_after_ms * MILLISECOND:
+            return f"{address} is down"
+        # Such a server is better than no master. It stays the master until the quorum can reach a successor.
+        if self.down_for_quorum(session.info.runid) and view.master and self.reachable(view.master):
+            return f"{address} is down for a quorum of the sentinels"
+        return ""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.model import STRICT_USER
-from quorate.sentinel.monitor.instances import Instance, InstanceLink
+from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
 from quorate.sentinel.monitor.strict import orders, requirements
 from quorate.sentinel.monitor.strict.orders import Claim, Command, Order
 from quorate.sentinel.protocol.info_parser import ParsedInfo
@@ -22,6 +22,7 @@ REFUSED_DELAY = 1000 * MILLISECOND
 TIMEOUT_MIN_MS, TIMEOUT_MAX_MS = 1000, 5000
 """The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""
 TRANSIENT_ERRORS = ("LOADING", "BUSY")
+PRIORITY_QUERY: Command = ("CONFIG", "GET", "replica-priority")
 
 Replies = Callable[[list[Value]], None]
 
@@ -102,6 +103,11 @@ class Session:
         self.info_sent_at = 0
         self.replied_at = 0
         """The time of the last INFO on a claimed connection."""
+        self.advanced_at = 0
+        """A time after which the server's offset has changed."""
+        self.behind_since = 0
+        """The time since which a replica has lacked writes of the master and has received none, or 0."""
+        self._configured_priority = 0
         self.loading_since = 0
         """The time of the first INFO that showed the load in progress, or 0."""
         self.lost_at = 0
@@ -124,6 +130,16 @@ class Session:
     def instance(self) -> Instance:
         """The server's record, which changes with its role."""
         return self._link.users[0]
+
+    @property
+    def priority(self) -> int:
+        """The replica-priority. It does not apply to the announced master while that has the master role."""
+        return self._configured_priority if self._is_stray_master else self.info.priority
+
+    @property
+    def _is_stray_master(self) -> bool:
+        """True if the server has the master role in spite of the configuration. Its INFO then has no priority."""
+        return self.info.role == "master" and not isinstance(self.instance, Master)
 
     @property
     def loading(self) -> bool:
@@ -220,11 +236,12 @@ class Session:
 
     def _identify(self) -> None:
         def on_server(replies: list[Value]) -> None:
-            login, info, *settings = replies
+            login, info, priority, *settings = replies
             if isinstance(login, ReplyError):
                 raise requirements.NotSetUpError(f"the user {STRICT_USER} cannot log in with auth-pass ({login.code})")
             self._record(info, sent_at)
             epoch, users, self.limits = requirements.check_server(settings)
+            self._record_priority(priority)
             queries = requirements.user_queries(users, self.instance.master_config.renamed_commands)
             self._send(queries, lambda replies: on_users(epoch, users, replies))
 
@@ -235,7 +252,7 @@ class Session:
 
         sent_at = self._env.now()
         login = ("AUTH", STRICT_USER, self.instance.master_config.auth_pass or "")
-        self._send((login, ("INFO",), *requirements.SERVER_QUERIES), on_server)
+        self._send((login, ("INFO",), PRIORITY_QUERY, *requirements.SERVER_QUERIES), on_server)
 
     def _record(self, reply: Value, sent_at: int) -> None:
         if not isinstance(reply, bytes):
@@ -243,10 +260,15 @@ class Session:
         info = ParsedInfo(reply.decode("utf-8", "surrogateescape"))
         if not info.runid:
             raise requirements.NotSetUpError("its INFO has no run_id")
+        if info.offset != self.info.offset:
+            self.advanced_at, self.behind_since = self.info_sent_at, 0
         self.info, self.info_sent_at = info, sent_at
         self.loading_since = (self.loading_since or self._env.now()) if self.loading else 0
         if self.claimed:
             self.replied_at = self._env.now()
+
+    def _record_priority(self, reply: Value) -> None:
+        self._configured_priority = requirements.parse_priority(reply)
 
     # ---- Orders
 
@@ -306,4 +328,6 @@ class Session:
         """Request INFO, unless the last one was requested at ``since`` or later, or a reply is pending."""
         if self.claimed and self.info_sent_at < since and self._pipeline and not self._pipeline.batches:
             sent_at = self._env.now()
+            if self._is_stray_master:
+                self._send((PRIORITY_QUERY,), lambda replies: self._record_priority(replies[0]))
             self._send((("INFO",),), lambda replies: self._record(replies[0], sent_at))

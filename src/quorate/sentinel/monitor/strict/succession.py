@@ -2,7 +2,8 @@
 
 Every acknowledged write is below the floor, or a replica of the set has acknowledged it. So the choice needs an upper
 bound for each of these replicas: its final position, or its ceiling. Any server whose data reaches the highest bound
-can become the master. A replica of the set is preferred, because the others then stay in the set.
+can become the master, unless ``Servers.objection`` rejects it. A replica of the set is preferred, because the others
+then stay in the set.
 """
 
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ class NoSuccessor:
 
 
 WAIT_FOR_LOAD = "the sentinels try again when it has finished"
+WAIT_FOR_REPAIR = "the sentinels try again when that has changed"
 
 
 def find_successor(view: InSyncSet, servers: Servers, final: bool) -> Successor | NoSuccessor:
@@ -54,10 +56,12 @@ def find_successor(view: InSyncSet, servers: Servers, final: bool) -> Successor 
         for member in view.replicas
         if (session := servers.replica(member)) is not None
         and not session.loading
-        and member.has_reached(session.info, floor.offset)
+        and (
+            member.has_reached(session.info, floor.offset) or (not final and _keeps_up(member, session, view, servers))
+        )
     ]
-    if members:
-        member, session = min(members, key=lambda one: (-one[1].info.offset, *_preference(one[1])))
+    if promotable := [one for one in members if not servers.objection(one[1], view)]:
+        member, session = min(promotable, key=lambda one: (-one[1].info.offset, *_preference(one[1], servers)))
         return Successor(session, member, floor)
     # A server that has restarted from a snapshot knows its position. An append-only file has none.
     others = [
@@ -67,14 +71,30 @@ def find_successor(view: InSyncSet, servers: Servers, final: bool) -> Successor 
         for bound in bounds
         if bound.offset == floor.offset and (offset := bound.reached_by(session.info)) is not None
     ]
-    if others:
-        session, floor, _ = min(others, key=lambda one: (-one[2], -one[0].info.offset, *_preference(one[0])))
+    if usable := [one for one in others if not servers.objection(one[0], view)]:
+        session, floor, _ = min(usable, key=lambda one: (-one[2], -one[0].info.offset, *_preference(one[0], servers)))
         return Successor(session, None, floor)
+    if complete := [*[one[1] for one in members], *[one[0] for one in others]]:
+        objections = ", and ".join(sorted({servers.objection(session, view) for session in complete}))
+        return NoSuccessor(f"no server with all acknowledged writes can be promoted: {objections}", WAIT_FOR_REPAIR)
     reason = "no replica has all acknowledged writes"
     loading = next((session for session in servers if session.claimed and session.loading), None)
     if loading is None:
         return NoSuccessor(reason)
     return NoSuccessor(f"{reason}, and {loading.instance.address} is loading its data", WAIT_FOR_LOAD)
+
+
+def _keeps_up(member: SetMember, session: Session, view: InSyncSet, servers: Servers) -> bool:
+    """Return whether a replica lacks only writes that are in transit. Under load, no two INFOs show the same offset."""
+    if (
+        view.master is None
+        or not servers.reachable(view.master)
+        or not session.info.link_up
+        or servers.stalled(session)
+    ):
+        return False
+    recorded = max([view.floor, *[one.ceiling for one in view.replicas if one.ceiling is not None]])
+    return member.has_reached(session.info, recorded.offset)
 
 
 def upper_bound(member: SetMember, session: Session | None, final: bool) -> Position | None:
@@ -100,5 +120,5 @@ def _unbounded(member: SetMember, servers: Servers) -> NoSuccessor:
     return NoSuccessor(f"{reason} {'has lost its data' if lost else 'is not available'}")
 
 
-def _preference(session: Session) -> tuple[int, str]:
-    return session.info.priority or 1 << 30, session.info.runid
+def _preference(session: Session, servers: Servers) -> tuple[bool, int, str]:
+    return servers.down_for_quorum(session.info.runid), session.priority, session.info.runid
