@@ -9,6 +9,7 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import aiokafka
@@ -268,6 +269,25 @@ def test_static_member_restart_causes_no_rebalance(cluster: Cluster, admin: Admi
     finally:
         one.close()
         two.close()
+
+
+def test_transaction_commits_although_a_member_has_joined_for_another_topic(
+    cluster: Cluster, admin: AdminClient
+) -> None:
+    topics = [create_topic(cluster, admin, name, 1) for name in ("kept", "unrelated")]
+    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "epochs", "group.protocol": "consumer"}
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "epochs"})
+    producer.init_transactions(TIMEOUT_S)
+    with closing(confluent_kafka.Consumer(settings)) as first, closing(confluent_kafka.Consumer(settings)) as second:
+        first.subscribe(topics[:1])
+        wait_until(lambda: bool(first.poll(0.05) or first.assignment()), TIMEOUT_S, "the first member is assigned")
+        producer.begin_transaction()
+        before = first.consumer_group_metadata()
+        second.subscribe(topics[1:])
+        wait_until(lambda: first.consumer_group_metadata() != before, TIMEOUT_S, "the first member has a new epoch")
+        producer.send_offsets_to_transaction([confluent_kafka.TopicPartition("kept", 0, 7)], before, TIMEOUT_S)
+        producer.commit_transaction(TIMEOUT_S)
+        assert first.committed([confluent_kafka.TopicPartition("kept", 0)], TIMEOUT_S)[0].offset == 7
 
 
 def test_transaction_commits_offsets_and_records_atomically(cluster: Cluster, admin: AdminClient) -> None:

@@ -10,6 +10,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.result_builder import ResultBuilder
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.log import loader, partition, producer_state
 from quorate.kafka.log.files.flusher import LogFlusher
@@ -35,6 +36,7 @@ from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.kafka.run import SIMULATION
 
 _fetched = LeaderState.on_fetch
+_check_commit = ConsumerGroup.check_commit
 _respond = FollowerSession._respond
 _shrink = LeaderState.maybe_shrink_isr
 _state_changed = Partition.state_changed
@@ -152,6 +154,12 @@ def _own_records_alone(
 
 def _the_same_ids(self: ProducerIdManager) -> int:
     return 1000 + self._broker_epoch() % 3
+
+
+def _any_partition(
+    self: ConsumerGroup, member_id: str, instance_id: str | None, epoch: int, partitions: object, *, transactional: bool
+) -> None:
+    _check_commit(self, member_id, instance_id, epoch, (), transactional=transactional)
 
 
 def _own_clock(self: ClusterClock, controller: int, broker: int, wall_ms: int, registered: object) -> int:
@@ -335,6 +343,19 @@ BUGS: Final = Catalog(
         Patch(PartitionReplica, "append", _own_records_alone),
         faults=_LEADERS,
         options={**_SHORT_TIMEOUTS, "consumers": 2},
+    ),
+    _bug(
+        "zombie-commits",
+        "A member may commit any partition with an older epoch.",
+        Patch(ConsumerGroup, "check_commit", _any_partition),
+        options={
+            **_SHORT_TIMEOUTS,
+            "assigned": 3,
+            "partitions": 3,
+            "producers": 1,
+            "duration": 3 * SECOND,
+            "faults": 2,
+        },
     ),
     _bug(
         "ids-twice",

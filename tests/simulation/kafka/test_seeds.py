@@ -49,6 +49,15 @@ def test_concurrent_transactions_without_pauses_survive_changes_of_leaders() -> 
     assert not result.failure
 
 
+def test_older_epochs_commit_only_the_partitions_that_a_member_has_kept() -> None:
+    idle = {"producers": 1, "consumers": 0, "transactors": 0, "members": 0, "nodes": 3, "apart": False}
+    load = {"assigned": 3, "partitions": 3, "think": 20 * MILLISECOND, "duration": 4 * SECOND}
+    result = SIMULATION.run(1, {**idle, **load, "enabled": ["crash", "prefer"], "faults": 3})
+    assert not result.failure
+    assert result.probes["a commit with an older epoch is accepted"]
+    assert result.probes["a member commits a partition that it has revoked"]
+
+
 @pytest.mark.parametrize("apart", [False, True], ids=["combined", "separate"])
 def test_cluster_without_faults_logs_no_warning(apart: bool, caplog: pytest.LogCaptureFixture) -> None:
     load = {"producers": 3, "consumers": 1, "transactors": 1, "members": 1, "assigned": 1, "duration": 3 * SECOND}

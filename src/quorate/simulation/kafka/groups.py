@@ -1,7 +1,8 @@
 """The consumer group workload, with the classic protocol and with that of KIP-848.
 
 The invariants are that a partition's new owner continues from the previous owner's commit, and that a previous owner
-can no longer commit.
+can no longer commit. Members of KIP-848 also commit with older epochs, as a transaction does that began before the
+group changed (KIP-1251).
 
 The members read no records. Each owner fetches the committed offset once, and then commits one more each time. So a
 partition's offset only grows, unless the coordinator accepts a commit from a member that it has removed.
@@ -42,6 +43,8 @@ class ClassicGroupMember:
         self._committed = committed
         self._coordinator = -1
         self._id = ""
+        self._lost: dict[int, int] = {}
+        """The last epoch in which it had each partition whose revocation the coordinator has confirmed."""
         self._metadata = pack("ConsumerProtocolSubscription", 0, {"topics": [TOPIC], "user_data": None})
         self._join()
 
@@ -173,7 +176,7 @@ class ClassicGroupMember:
             return
         stream = self._client.stream
         if self.owned and stream.chance(0.7):
-            self._commit(stream.choice(sorted(self.owned)))
+            self._commit(stream.choice(sorted(self.owned)), self.generation)
         elif not self.steady and stream.chance(0.03):
             self._leave()
         elif not self.steady and stream.chance(0.03):
@@ -193,13 +196,14 @@ class ClassicGroupMember:
         else:
             self._client.later(self._client.world.options["think"], self._work)
 
-    def _commit(self, partition: int) -> None:
-        owned = self.owned
+    def _commit(self, partition: int, generation: int) -> None:
+        """Commit the next offset. That must fail if the member has revoked the partition since ``generation``."""
+        owned, world = self.owned, self._client.world
         assert owned is not None
-        offset = owned[partition]
+        offset = owned.get(partition, 0)
         request = {
             "group_id": GROUP,
-            "generation_id_or_member_epoch": self.generation,
+            "generation_id_or_member_epoch": generation,
             "member_id": self._id,
             "topics": [{"name": TOPIC, "partitions": [{"partition_index": partition, "committed_offset": offset}]}],
         }
@@ -207,6 +211,13 @@ class ClassicGroupMember:
         def callback(response: Message | None) -> None:
             row = None if response is None else response["topics"][0]["partitions"][0]
             if row is not None and not row["error_code"]:
+                if generation <= self._lost.get(partition, -1):
+                    world.report_violation(
+                        f"groups: {self._id} commits partition {partition} with epoch {generation}, but has revoked "
+                        "it since"
+                    )
+                if generation < self.generation:
+                    world.probe("a commit with an older epoch is accepted")
                 self._committed[partition] = max(self._committed.get(partition, -1), offset)
                 owned[partition] = offset + 1
             elif row is not None and row["error_code"] in _WRONG_COORDINATOR:
@@ -231,7 +242,20 @@ class ModernGroupMember(ClassicGroupMember):
         self._partitions: set[int] = set()
         """The partitions that heartbeats report as owned. They enter ``owned`` once their offsets are known."""
         self._topic = b""
+        self._lost = {}
+        self._revoked: dict[int, int] = {}
+        """The entries for ``_lost`` that the next heartbeat reports."""
+        self._received: dict[int, int] = {}
+        """The epoch in which it received each partition."""
         self._heartbeat()
+
+    def _commit(self, partition: int, generation: int) -> None:
+        stream = self._client.stream
+        if self._lost and stream.chance(0.2):
+            self._client.world.probe("a member commits a partition that it has revoked")
+            super()._commit(*stream.choice(sorted(self._lost.items())))
+        else:
+            super()._commit(partition, stream.between(self._received[partition], generation))
 
     def _heartbeat(self) -> None:
         partitions = [{"topic_id": self._topic, "partitions": sorted(self._partitions)}] if self._partitions else []
@@ -251,14 +275,18 @@ class ModernGroupMember(ClassicGroupMember):
             return
         owned = self.owned
         assert owned is not None
-        self.generation = response["member_epoch"]
         rows = response["assignment"]["topic_partitions"]
         partitions = {partition for row in rows for partition in row["partitions"]}
         for row in rows:
             self._topic = row["topic_id"]
         new = partitions - owned.keys()
-        for partition in owned.keys() - partitions:
+        epoch = response["member_epoch"]
+        self._lost |= {partition: last for partition, last in self._revoked.items() if last < epoch}
+        self._revoked = dict.fromkeys(sorted(owned.keys() - partitions), self.generation)
+        for partition in self._revoked:
             del owned[partition]
+        self.generation = epoch
+        self._received |= dict.fromkeys(new, epoch)
         self._partitions = partitions
         if new:
             self._begin(sorted(new))

@@ -1,9 +1,11 @@
 """Cases for the APIs of consumer groups."""
 
+from collections.abc import Callable
+
 from tests.compat.kafka.api_versions.session import UNKNOWN_ID, Session, case
 from tests.compat.kafka.cases.groups import PROTOCOLS
 
-from quorate.kafka.protocol import Api, Message
+from quorate.kafka.protocol import Api, Message, pack
 
 LONG_MS = 900_000
 JOIN = {
@@ -143,6 +145,69 @@ def offset_commit(session: Session) -> None:
         session.outcome(**request, member_id=member["member_id"], generation_id_or_member_epoch=epoch)
         session.failure(**request, member_id=member["member_id"], generation_id_or_member_epoch=9)
         session.failure(**request)
+
+
+def commit_with_older_epochs(session: Session, commit: Callable[..., object]) -> None:
+    """Commit with each epoch while partitions move between members (KIP-1251). ``commit`` takes the fields."""
+    group, topic_id = {"group_id": session.name}, session.id("events")
+    epochs: dict[str, int] = {}
+
+    def heartbeat(member: str, **fields: object) -> None:
+        request = {**group, "member_id": member, "member_epoch": epochs.get(member, 0), **fields}
+        epochs[member] = session.call(Api.CONSUMER_GROUP_HEARTBEAT, 1, **request)["member_epoch"]
+
+    def commit_all(member: str, *partition_sets: list[int]) -> None:
+        """Record one line, with the error codes for each epoch and set of partitions."""
+        found = {}
+        for epoch in range(-1, max(epochs.values()) + 2):
+            for numbers in partition_sets or ([0], [1], [0, 1]):
+                rows = [{"partition_index": number, "committed_offset": 2} for number in numbers]
+                topics = [{"name": "events", "topic_id": topic_id, "partitions": rows}]
+                commit(**group, member_id=member, generation_id_or_member_epoch=epoch, topics=topics)
+                (topic,) = session.responses.pop()["topics"]
+                found[f"{epoch}: {numbers}"] = [row["error_code"] for row in topic["partitions"]]
+        session.record(found)
+
+    # The range assignor orders static members by instance id, so the first one keeps partition 0.
+    events = {**SUBSCRIBE, "server_assignor": "range"}
+    heartbeat("a", **events, instance_id="a")
+    heartbeat("other", **{**events, "subscribed_topic_names": ["unknown"]})
+    heartbeat("a")
+    commit_all("a")
+    heartbeat("b", **events, instance_id="b")
+    heartbeat("a")
+    commit_all("a")  # It must revoke partition 1.
+    heartbeat("a", topic_partitions=[{"topic_id": topic_id, "partitions": [0]}])
+    heartbeat("b")
+    commit_all("a")
+    commit_all("b")
+    heartbeat("b", member_epoch=-1)
+    heartbeat("a")
+    commit_all("a")  # It has partition 1 again.
+    heartbeat("a", **events, member_epoch=0)
+    commit_all("a")
+    heartbeat("a", instance_id="a", member_epoch=-2)
+    commit_all("a")
+    heartbeat("restarted", **events, instance_id="a")
+    commit_all("restarted")
+    commit_all("a", [0])
+
+    def join(member: str) -> str:
+        metadata = pack("ConsumerProtocolSubscription", 1, {"topics": ["events"], "user_data": None})
+        request = {**group, **JOIN, "protocols": [{"name": "range", "metadata": metadata}], "member_id": member}
+        joined = session.call(Api.JOIN_GROUP, 3, **request)
+        epochs["classic"] = joined["generation_id"]
+        return str(joined["member_id"])
+
+    heartbeat("restarted", member_epoch=-1)
+    classic = join("")
+    heartbeat("another", **{**events, "subscribed_topic_names": ["unknown"]})
+    commit_all(join(classic))
+
+
+@case(Api.OFFSET_COMMIT, 9, 10)
+def offset_commit_with_older_epochs(session: Session) -> None:
+    commit_with_older_epochs(session, session.outcome)
 
 
 @case(Api.OFFSET_FETCH, 1, 10)

@@ -1,5 +1,8 @@
 """Cases for the APIs of idempotent and transactional producers."""
 
+from functools import partial
+
+from tests.compat.kafka.api_versions.groups import commit_with_older_epochs
 from tests.compat.kafka.api_versions.session import TIMEOUT_MS, UNKNOWN_ID, Session, case
 from tests.compat.kafka.cases.harness import ATTRIBUTES_AT, batch, patched
 from tests.compat.kafka.cases.records import TRANSACTIONAL
@@ -164,6 +167,13 @@ def txn_offset_commit(session: Session) -> None:
     session.record(session.send(Api.OFFSET_FETCH, 7, **offsets, require_stable=True))
     transaction.end(True, 5 if session.version >= 5 else 3)
     session.record(session.call(Api.OFFSET_FETCH, 7, **offsets, require_stable=True))
+
+
+@case(Api.TXN_OFFSET_COMMIT, 5, 6)
+def txn_offset_commit_with_older_epochs(session: Session) -> None:
+    transaction = Transaction(session)
+    commit_with_older_epochs(session, partial(session.outcome, **transaction.identity()))
+    transaction.end(True, 5)
 
 
 @case(Api.WRITE_TXN_MARKERS, 1, 2)

@@ -14,7 +14,7 @@ from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupC
 from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
 from quorate.kafka.coordinator.group.consumer.topics import MemberAcls
 from quorate.kafka.metadata.image import MetadataDelta
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol import ErrorCode, KafkaError, pack
 
 CLASSIC = ClassicMemberMetadata(10_000, (("range", b"\0\0"),))
 
@@ -161,22 +161,64 @@ def test_assignor_is_the_one_that_most_members_prefer() -> None:
     ("member", "instance", "epoch", "plain", "transactional"),
     [
         ("a", None, 2, ErrorCode.NONE, ErrorCode.NONE),
-        ("a", None, 1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION),
-        ("a", None, -1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION),
+        ("a", None, 1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.STALE_MEMBER_EPOCH),
+        ("a", None, 3, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.STALE_MEMBER_EPOCH),
+        ("a", None, -1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.STALE_MEMBER_EPOCH),
         ("", None, -1, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE),
         ("", "i", -1, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID),
         ("", None, 2, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID),
     ],
 )
-def test_commit_needs_the_current_epoch_of_a_member(
+def test_commit_needs_a_member_and_one_of_its_epochs(
     member: str, instance: str | None, epoch: int, plain: ErrorCode, transactional: ErrorCode
 ) -> None:
     bench = Members()
     check = bench.group.check_commit
-    assert code_of(check, 0, member, instance, epoch) == (0 if epoch < 0 else ErrorCode.UNKNOWN_MEMBER_ID)
+    assert code_of(check, member, instance, epoch, ALL) == (0 if epoch < 0 else ErrorCode.UNKNOWN_MEMBER_ID)
     bench.beat("a")
-    assert code_of(check, 0, member, instance, epoch) == plain
-    assert code_of(check, 0, member, instance, epoch, transactional=True) == transactional
+    assert code_of(check, member, instance, epoch, ALL) == plain
+    assert code_of(check, member, instance, epoch, ALL, transactional=True) == transactional
+
+
+def test_older_epoch_commits_a_partition_only_if_the_member_has_owned_it_since() -> None:
+    bench = Members()
+
+    def accepted(epoch: int) -> PartitionSet:
+        bench.check_log()
+        return frozenset(each for each in ALL if not code_of(bench.group.check_commit, "a", None, epoch, [each]))
+
+    bench.beat("a")
+    bench.beat("other", topics=())
+    bench.beat("a", 2)
+    bench.beat("b")
+    kept = bench.beat("a", 3).assigned
+    assert accepted(2) == ALL, "a member commits before it revokes"
+    bench.beat("a", 3, owned=kept)
+    assert accepted(2) == accepted(3) == kept != ALL
+    assert code_of(bench.group.check_commit, "a", None, 3, sorted(ALL)) == ErrorCode.STALE_MEMBER_EPOCH
+    bench.leave("b")
+    assert bench.beat("a", 4).assigned == ALL
+    assert accepted(2) == accepted(4) == kept, "another member may have committed in between"
+    bench.beat("a")
+    assert accepted(2) == kept
+
+
+@pytest.mark.parametrize("epoch", [2, 0], ids=["acknowledged", "rejoined"])
+def test_partition_that_is_revoked_and_returned_in_one_heartbeat_gets_a_new_epoch(epoch: int) -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    kept = bench.beat("a", 2).assigned
+    bench.leave("b")
+    assert bench.beat("a", epoch, owned=kept).owned_since == {each: 2 if each in kept else 4 for each in ALL}
+
+
+@pytest.mark.parametrize(("epoch", "since"), [(7, 7), (-2, 0)])
+def test_record_without_assignment_epochs_uses_the_member_epoch(epoch: int, since: int) -> None:
+    group = Members().group
+    value = {"member_epoch": epoch, "assigned_partitions": records.pack_partitions(ALL)}
+    records.replay(group, 0, records.CURRENT, "a", pack("ConsumerGroupCurrentMemberAssignmentValue", 0, value))
+    assert group.members["a"].owned_since == dict.fromkeys(ALL, since)
 
 
 def test_fetch_is_checked_if_it_names_a_member_or_an_epoch() -> None:

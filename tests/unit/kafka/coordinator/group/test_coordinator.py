@@ -9,6 +9,7 @@ from tests.unit.kafka.coordinator.group.group_requests import (
     begin_join,
     commit,
     committed,
+    consumer_heartbeat,
     coordinator,
     create,
     join,
@@ -201,6 +202,27 @@ def test_offsets_and_members_survive_coordinator_failover() -> None:
     assert committed(client, "g") == {0: 6}
     nodes.start(leader)
     nodes.until(lambda: len(image.topics["__consumer_offsets"].partitions[partition_of("g", 50)].isr) == 3)
+
+
+def test_new_coordinator_knows_since_when_a_member_owns_a_partition() -> None:
+    nodes = Nodes(3, default_replication_factor=3, offsets_topic_num_partitions=1)
+    nodes.serve()
+    client = coordinator(nodes, "g")
+    create(client, "t")
+    nodes.until(lambda: all("t" in node.metadata.image.topics for node in nodes.nodes.values()))
+    first = consumer_heartbeat(client, "a")["member_epoch"]
+    nodes.advance(2)
+    consumer_heartbeat(client, "other", subscribed_topic_names=["missing"])
+    assert consumer_heartbeat(client, "a", first)["member_epoch"] == first + 1
+    leader = nodes.nodes[1].metadata.image.topics["__consumer_offsets"].partitions[0].leader
+    nodes.kill(leader)
+    image = nodes.nodes[leader % 3 + 1].metadata.image
+    nodes.until(lambda: image.topics["__consumer_offsets"].partitions[0].leader not in (leader, -1))
+    client = coordinator(nodes, "g", leader % 3 + 1)
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 5}]}]
+    for epoch, code in ((first - 1, ErrorCode.STALE_MEMBER_EPOCH), (first, ErrorCode.NONE)):
+        request = {"group_id": "g", "member_id": "a", "generation_id_or_member_epoch": epoch, "topics": topics}
+        assert client.request(Api.OFFSET_COMMIT, 9, **request)["topics"][0]["partitions"][0]["error_code"] == code
 
 
 def test_wrong_coordinator_and_invalid_joins_are_rejected() -> None:

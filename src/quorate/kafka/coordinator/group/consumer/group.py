@@ -333,8 +333,12 @@ class ConsumerGroup:
         if heartbeat.epoch == LEAVE_EPOCH or heartbeat.instance_id is None:
             return self.without([member.id])
         changes = GroupChanges()
+        # As in Kafka, the member that takes over the instance id has owned the partitions from the start.
         changes.members[member.id] = member.replace(
-            epoch=STATIC_LEAVE_EPOCH, previous_epoch=member.epoch, revoking=NO_PARTITIONS
+            epoch=STATIC_LEAVE_EPOCH,
+            previous_epoch=member.epoch,
+            revoking=NO_PARTITIONS,
+            owned_since=dict.fromkeys(member.assigned, 0),
         )
         return changes
 
@@ -506,29 +510,39 @@ class ConsumerGroup:
         return any(topic in member.topics or member.regex for member in self.members.values())
 
     def check_commit(
-        self, now: int, member_id: str, instance_id: str | None, epoch: int, *, transactional: bool = False
+        self,
+        member_id: str,
+        instance_id: str | None,
+        epoch: int,
+        partitions: Iterable[TopicIdPartition],
+        *,
+        transactional: bool = False,
     ) -> None:
-        """Raise KafkaError unless the member may commit offsets."""
+        """Raise KafkaError unless the member may commit offsets for all of ``partitions``.
+
+        An older epoch than the member's is valid for the partitions that it has owned ever since (KIP-1251).
+        """
         if self.dead:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         anonymous = epoch < 0 and not member_id and instance_id is None
         if (epoch < 0 and not self.members) or (anonymous and transactional):
             return
-        member = self.members.get(member_id)
-        old = transactional or (member is not None and member.classic is not None)
-        self._check_epoch(member_id, epoch, ErrorCode.ILLEGAL_GENERATION if old else ErrorCode.STALE_MEMBER_EPOCH)
+        member = self._existing(member_id)
+        if epoch != member.epoch and not all(
+            member.owned_since.get(topic_partition, member.epoch) <= epoch < member.epoch
+            for topic_partition in partitions
+        ):
+            raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH if member.classic is None else ErrorCode.ILLEGAL_GENERATION)
 
     def check_fetch(self, member_id: str | None, epoch: int) -> None:
         """Raise KafkaError unless a client with this member id and epoch may fetch offsets."""
-        if member_id is not None or epoch >= 0:
-            self._check_epoch(member_id or "", epoch, ErrorCode.STALE_MEMBER_EPOCH)
+        if (member_id is not None or epoch >= 0) and epoch != self._existing(member_id or "").epoch:
+            raise KafkaError(ErrorCode.STALE_MEMBER_EPOCH)
 
-    def _check_epoch(self, member_id: str, epoch: int, stale: ErrorCode) -> None:
-        member = self.members.get(member_id)
-        if member is None:
+    def _existing(self, member_id: str) -> ConsumerGroupMember:
+        if member_id not in self.members:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
-        if epoch != member.epoch:
-            raise KafkaError(stale)
+        return self.members[member_id]
 
     def close(self, error: ErrorCode) -> None:
         """Fail all waiting requests, because the coordinator has moved or the group is being deleted."""

@@ -5,8 +5,8 @@ that other members have released. So no partition has two owners, and unaffected
 ``CurrentAssignmentBuilder``.
 """
 
-from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple
 
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
@@ -41,6 +41,8 @@ class ConsumerGroupMember:
     assigned: PartitionSet = NO_PARTITIONS
     revoking: PartitionSet = NO_PARTITIONS
     """The partitions that it still owns and must revoke."""
+    owned_since: Mapping[TopicIdPartition, int] = field(default_factory=dict)
+    """The epoch in which it got each partition of ``assigned`` and ``revoking``: KIP-1251's *assignment epochs*."""
     instance_id: str | None = None
     rack: str | None = None
     client_id: str = ""
@@ -59,10 +61,15 @@ class ConsumerGroupMember:
         return ConsumerGroupMember(**{**values, **changes})
 
     def rejoined(self, id: str) -> "ConsumerGroupMember":
-        """Return the member as it rejoins under ``id``: with epoch 0 and no partitions."""
-        return self.replace(
-            id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS, revoking=NO_PARTITIONS
-        )
+        """Return the member as it rejoins under ``id``: with epoch 0 and no partitions.
+
+        It keeps ``owned_since`` for the partitions that ``reconcile`` gives back to it.
+        """
+        return self.revoked().replace(id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS)
+
+    def revoked(self) -> "ConsumerGroupMember":
+        """Return the member after it has given up the partitions that it had to revoke."""
+        return self.replace(revoking=NO_PARTITIONS, owned_since={key: self.owned_since[key] for key in self.assigned})
 
     def same(self, other: "ConsumerGroupMember | None", names: tuple[str, ...]) -> bool:
         """Return whether ``other`` exists and has the same values in these fields."""
@@ -81,7 +88,7 @@ SUBSCRIPTION = (
     "classic",
 )
 """The fields that a member reports about itself. ``ASSIGNMENT`` lists the fields of its current assignment."""
-ASSIGNMENT = ("epoch", "previous_epoch", "state", "assigned", "revoking")
+ASSIGNMENT = ("epoch", "previous_epoch", "state", "assigned", "revoking", "owned_since")
 
 
 def reconcile(
@@ -106,14 +113,16 @@ def reconcile(
     if member.state == UNREVOKED:
         if owned is None or owned & member.revoking:
             return member
-        current = min(current + 1, epoch)
+        # A new epoch fences its commits for these partitions, even if it must now revoke others.
+        member, current = member.revoked(), min(current + 1, epoch)
     kept = member.assigned & target
     revoking = member.assigned - kept
     if revoking and (owned is None or owned & revoking):
         return _moved(member, current, state=UNREVOKED, assigned=kept, revoking=revoking)
-    free = frozenset(topic_partition for topic_partition in target - kept if not taken(topic_partition))
-    waiting = len(kept) + len(free) < len(target)
-    return _moved(member, epoch, state=UNRELEASED if waiting else STABLE, assigned=kept | free, revoking=NO_PARTITIONS)
+    assigned = kept | {topic_partition for topic_partition in target - kept if not taken(topic_partition)}
+    since = {topic_partition: member.owned_since.get(topic_partition, epoch) for topic_partition in assigned}
+    state = STABLE if assigned == target else UNRELEASED
+    return _moved(member, epoch, state=state, assigned=assigned, revoking=NO_PARTITIONS, owned_since=since)
 
 
 def _moved(member: ConsumerGroupMember, epoch: int, **changes: Any) -> ConsumerGroupMember:

@@ -35,6 +35,7 @@ def upgrade(group: ClassicGroup, topics: TopicResolver) -> GroupChanges:
             epoch=group.generation,
             previous_epoch=group.generation,
             assigned=partitions,
+            owned_since=dict.fromkeys(partitions, group.generation),
             instance_id=each.instance_id,
             rack=subscription["rack_id"],
             client_id=each.client_id,

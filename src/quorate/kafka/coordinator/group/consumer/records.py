@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges
 from quorate.kafka.coordinator.group.consumer.members import (
     ASSIGNMENT,
@@ -90,13 +90,29 @@ def _classic(fields: Message | None) -> ClassicMemberMetadata | None:
 
 
 def _assignment(member: ConsumerGroupMember) -> Message:
+    def with_epochs(partitions: PartitionSet) -> list[Message]:
+        return [
+            {**row, "assignment_epochs": [member.owned_since[row["topic_id"], number] for number in row["partitions"]]}
+            for row in pack_partitions(partitions)
+        ]
+
     return {
         "member_epoch": member.epoch,
         "previous_member_epoch": member.previous_epoch,
         "state": member.state,
-        "assigned_partitions": pack_partitions(member.assigned),
-        "partitions_pending_revocation": pack_partitions(member.revoking),
+        "assigned_partitions": with_epochs(member.assigned),
+        "partitions_pending_revocation": with_epochs(member.revoking),
     }
+
+
+def _owned_since(fields: Message) -> dict[TopicIdPartition, int]:
+    """Read the assignment epochs. Records of Kafka versions without KIP-1251 have none, so the member epoch counts."""
+    found = {}
+    for row in (*fields["assigned_partitions"], *fields["partitions_pending_revocation"]):
+        epochs = dict(zip(row["partitions"], row["assignment_epochs"] or (), strict=False))
+        for number in row["partitions"]:
+            found[row["topic_id"], number] = epochs.get(number, max(fields["member_epoch"], 0))
+    return found
 
 
 def pack_partitions(partitions: PartitionSet) -> list[Message]:
@@ -152,5 +168,6 @@ def replay(group: ConsumerGroup, now: int, kind: int, member_id: str, value: byt
             state=fields["state"],
             assigned=unpack_partitions(fields["assigned_partitions"]),
             revoking=unpack_partitions(fields["partitions_pending_revocation"]),
+            owned_since=_owned_since(fields),
         )
     group.apply(now, changes)

@@ -1,4 +1,4 @@
-"""OffsetCommit (versions 2 to 10) and TxnOffsetCommit (0 to 6; KIP-447, KIP-890)."""
+"""OffsetCommit (versions 2 to 10) and TxnOffsetCommit (0 to 6; KIP-447, KIP-890, KIP-1251)."""
 
 from collections.abc import Callable
 from functools import partial
@@ -14,10 +14,8 @@ from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
-_CONSUMER_PROTOCOL_FROM = 9
-"""From this version of OffsetCommit on, clients understand member epochs and their errors (KIP-848)."""
-_UNKNOWN_GROUP_FROM = {Api.OFFSET_COMMIT: 9, Api.TXN_OFFSET_COMMIT: 6}
-"""From these versions on, clients understand GROUP_ID_NOT_FOUND."""
+_GROUP_ERRORS_FROM = {Api.OFFSET_COMMIT: 9, Api.TXN_OFFSET_COMMIT: 6}
+"""From these versions on, clients understand GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-848)."""
 _BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
 """From these versions on, requests identify topics by id."""
 _TV2_FROM = 5
@@ -62,7 +60,7 @@ class OffsetCommitApis:
             return
         try:
             shard = self._shards.for_key(message["group_id"])
-            self._check(shard, request)
+            self._check(shard, request, offsets)
         except KafkaError as error:
             respond(error.code)
         else:
@@ -84,7 +82,7 @@ class OffsetCommitApis:
                 known = shard.replica.log.producers.states.get(producer_id)
                 if known is not None and epoch < known.epoch:
                     raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
-                self._check(shard, request)
+                self._check(shard, request, offsets)
             except KafkaError as error:
                 respond(error.code)
             else:
@@ -144,38 +142,37 @@ class OffsetCommitApis:
 
         return offsets, respond
 
-    def _check(self, shard: GroupShard, request: Request) -> None:
+    def _check(self, shard: GroupShard, request: Request, offsets: Offsets) -> None:
         """Check that the client may commit offsets for the group. A commit without a generation creates the group.
 
         Raises:
             KafkaError: The group does not exist, or it rejects the member, the generation or the request's version.
         """
         message, api, version = request.message, request.header.api, request.header.version
-        transactional = api is Api.TXN_OFFSET_COMMIT
+        transactional, understood = api is Api.TXN_OFFSET_COMMIT, version >= _GROUP_ERRORS_FROM[api]
         generation = message["generation_id_or_member_epoch"]
         group = shard.groups.get(message["group_id"])
         if group is None:
             if generation >= 0:
-                understood = version >= _UNKNOWN_GROUP_FROM[api]
                 raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND if understood else ErrorCode.ILLEGAL_GENERATION)
             group = shard.group(message["group_id"])
-        elif isinstance(group, ConsumerGroup) and not transactional and version < _CONSUMER_PROTOCOL_FROM:
-            member = group.members.get(message["member_id"])
-            if member is not None and member.classic is None:
+        member_id, instance_id = message["member_id"], message["group_instance_id"]
+        if isinstance(group, ConsumerGroup):
+            member = group.members.get(member_id)
+            if not transactional and not understood and member is not None and member.classic is None:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-        group.check_commit(
-            self._env.now(),
-            message["member_id"],
-            message["group_instance_id"],
-            generation,
-            transactional=transactional,
-        )
+            partitions = ((offset.topic_id, number) for (_, _, number), offset in offsets)
+            group.check_commit(member_id, instance_id, generation, partitions, transactional=transactional)
+        else:
+            group.check_commit(self._env.now(), member_id, instance_id, generation, transactional=transactional)
         shard.process_events(group)
 
 
 def _respond_to_transaction(send_response: Callable[[ErrorCode], None], version: int, code: ErrorCode) -> None:
     if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < 2:
         code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    elif code == ErrorCode.STALE_MEMBER_EPOCH and version < _GROUP_ERRORS_FROM[Api.TXN_OFFSET_COMMIT]:
+        code = ErrorCode.ILLEGAL_GENERATION
     send_response(code)
 
 
