@@ -100,10 +100,10 @@ def test_byte_rate_must_be_an_integer(value: float) -> None:
     assert response["error_code"] == ErrorCode.INVALID_REQUEST
 
 
-def test_quota_entity_cannot_repeat_a_type_with_its_default() -> None:
+def test_last_name_counts_if_a_quota_entity_repeats_a_type() -> None:
     entry = {"entity": [{"entity_type": "user", "entity_name": name} for name in ("a", None)], "ops": []}
     (response,) = Metadata().execute(quotas_and_credentials.alter_quotas, {"entries": [entry]})["entries"]
-    assert response["error_code"] == ErrorCode.INVALID_REQUEST
+    assert (response["error_code"], response["entity"]) == (ErrorCode.NONE, entry["entity"][1:])
 
 
 def test_very_long_throttle_time_fits_the_response() -> None:

@@ -7,7 +7,9 @@ from logging import getLogger
 
 from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
+from quorate.kafka.metadata.image import QuotaEntity
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.java_hashes import entity_hash, hash_map_order
 
 log = getLogger(__name__)
 
@@ -23,54 +25,58 @@ ITERATIONS_MIN, ITERATIONS_MAX = 4096, 16384
 
 
 def alter_quotas(builder: ResultBuilder, request: Message) -> Message:
-    """Handle AlterClientQuotas (KIP-546)."""
-    responses = []
+    """Handle AlterClientQuotas (KIP-546). The response has one entry per entity, in the order of Kafka's hash map."""
+    results: dict[QuotaEntity, Message] = {}
     for entry in request["entries"]:
+        entity = tuple(sorted({part["entity_type"]: part["entity_name"] for part in entry["entity"]}.items()))
+        parts = [{"entity_type": type_, "entity_name": name} for type_, name in entity]
         error = None
-        kept = len(builder.records)
         try:
-            _alter_quotas(builder, entry)
+            if entity in results or duplicates([row["key"] for row in entry["ops"]]):
+                shown = ", ".join(f"{type_}={'null' if name is None else name}" for type_, name in entity)
+                raise _invalid(f"Ignoring duplicate entity ClientQuotaEntity(entries={{{shown}}})")
+            _check_quotas(dict(entity), entry["ops"])
         except KafkaError as raised:
             error = raised
-            del builder.records[kept:]
-        responses.append({**result(error), "entity": entry["entity"]})
-    return {"entries": responses}
+        else:
+            current = builder.image.quotas.get(entity, {})
+            for row in entry["ops"]:
+                key, value, remove = row["key"], row["value"], row["remove"]
+                if key in current if remove else current.get(key) != value:
+                    builder.add("ClientQuotaRecord", {"entity": parts, "key": key, "value": value, "remove": remove})
+                    if not remove and key not in _ENFORCED_QUOTAS:
+                        log.warning("the quota %s is stored, but has no effect here", key)
+        results[entity] = {**result(error), "entity": parts}
+    return {"entries": [results[entity] for entity in hash_map_order(results, entity_hash)]}
 
 
-def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
-    types = [part["entity_type"] for part in entry["entity"]]
-    reason = ""
-    unknown = next((type_ for type_ in types if type_ not in (USER, CLIENT, IP)), None)
-    if not types:
-        reason = "Invalid empty client quota entity"
-    elif unknown is not None:
-        reason = f"Unhandled client quota entity type: {unknown}"
-    elif len(set(types)) < len(types):
-        reason = f"Invalid client quota entity, duplicate entity entry {next(iter(duplicates(types)))}"
-    elif IP in types and len(types) > 1:
-        reason = "Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId"
-    if reason:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
-    allowed = _IP_QUOTAS if IP in types else _QUOTAS
-    entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in entry["entity"]))
-    current = builder.image.quotas.get(entity, {})
-    for row in entry["ops"]:
-        key, value, remove = row["key"], row["value"], row["remove"]
-        if not reason and not remove:
-            if key not in allowed:
-                reason = f"Invalid configuration key {key}"
-            elif not math.isfinite(value):
-                reason = f"Quota {key} is {value}, expected a finite number"
-            elif value <= 0:
-                reason = f"Quota {key} must be greater than 0"
-            elif key not in _FRACTIONAL_QUOTAS and (value < 1 or value % 1 > 1e-6):
-                reason = f"{key} cannot be a fractional value."
-        if not reason and (key in current if remove else current.get(key) != value):
-            builder.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})
-            if not remove and key not in _ENFORCED_QUOTAS:
-                log.warning("the quota %s is stored, but has no effect here", key)
-    if reason:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
+def _check_quotas(names: dict[str, str | None], operations: list[Message]) -> None:
+    """Raise KafkaError unless the entity with these names by type, and all its new quotas, are valid."""
+    if not names:
+        raise _invalid("Invalid empty client quota entity")
+    for type_, name in names.items():
+        if type_ not in (USER, CLIENT, IP):
+            raise _invalid(f"Unhandled client quota entity type: {type_}")
+        if name == "":
+            raise _invalid(f"Empty {type_} not supported")
+    if IP in names and len(names) > 1:
+        raise _invalid("Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId")
+    allowed, limit, type_name = (_IP_QUOTAS, 2**31 - 1, "an INT") if IP in names else (_QUOTAS, 2**63, "a LONG")
+    for key, value in ((row["key"], row["value"]) for row in operations if not row["remove"]):
+        if key not in allowed:
+            raise _invalid(f"Invalid configuration key {key}")
+        if not math.isfinite(value):
+            raise _invalid(f"Quota {key} must be a finite number")
+        if value <= 0:
+            raise _invalid(f"Quota {key} must be greater than 0")
+        if key not in _FRACTIONAL_QUOTAS and value > limit:
+            raise _invalid(f"Proposed value for {key} is too large for {type_name}.")
+        if key not in _FRACTIONAL_QUOTAS and (value < 1 or value % 1 > 1e-6):
+            raise _invalid(f"{key} cannot be a fractional value.")
+
+
+def _invalid(reason: str) -> KafkaError:
+    return KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
 def add_scram_user(builder: ResultBuilder, user: ScramUser, salt: bytes) -> None:

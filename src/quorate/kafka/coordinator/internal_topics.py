@@ -3,23 +3,10 @@
 from functools import lru_cache
 
 from quorate.kafka.protocol import Message
+from quorate.kafka.protocol.java_hashes import java_hash
 
 OFFSETS_TOPIC = "__consumer_offsets"
 STATE_TOPIC = "__transaction_state"
-
-
-def java_hash(text: str) -> int:
-    """Return Java's ``String.hashCode``: a signed 32-bit hash of the UTF-16 code units."""
-    value = 0
-    if text.isascii():
-        for unit in text.encode():
-            value = (31 * value + unit) & 0xFFFFFFFF
-    else:
-        units = text.encode("utf-16-be", "surrogatepass")
-        for at in range(0, len(units), 2):
-            value = (31 * value + (units[at] << 8 | units[at + 1])) & 0xFFFFFFFF
-    return value - (value >> 31 << 32)
-
 
 _cached_hash = lru_cache(maxsize=4096)(java_hash)
 """Every request of a group or a transaction needs the hash of its id."""

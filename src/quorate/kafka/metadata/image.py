@@ -15,6 +15,8 @@ BROKER_LOGGER = 8
 CLIENT_METRICS = 16
 GROUP = 32
 """The config resource types of DescribeConfigs."""
+QuotaEntity = tuple[tuple[str, str | None], ...]
+"""The types and names of the clients that a quota applies to, sorted by type. A default has the name None."""
 
 NO_LEADER = -1
 
@@ -158,7 +160,7 @@ class MetadataImage:
         self.kraft_offset = -1
         """The offset of the last imported record, or -1."""
         self.next_producer_id = 0
-        self.quotas: dict[tuple[tuple[str, str | None], ...], dict[str, float]] = {}
+        self.quotas: dict[QuotaEntity, dict[str, float]] = {}
         """The client quotas by entity.
 
         An entity is a sorted tuple of pairs of type (``user``, ``client-id``, ``ip``) and name. None is the default

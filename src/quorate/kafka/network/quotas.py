@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, QuotaEntity
 from quorate.kafka.network.request import Request
 
 PRODUCER: Final = "producer_byte_rate"
@@ -20,8 +20,6 @@ _THROTTLE_MAX: Final = ((1 << 31) - 1) * MILLISECOND
 """The longest throttle time that fits into a response."""
 _CLIENTS_MAX: Final = 10_000
 """The maximum number of clients whose rates are tracked."""
-
-Entity = tuple[tuple[str, str | None], ...]
 
 
 class _Rate:
@@ -91,7 +89,7 @@ class ClientQuotaManager:
         """Return the rate of the most specific quota. User quotas take precedence over client id quotas."""
         for user_name in (user, None):
             for client_name in (client, None):
-                entity: Entity = (("client-id", client_name), ("user", user_name))
+                entity: QuotaEntity = (("client-id", client_name), ("user", user_name))
                 if quota in self._image.quotas.get(entity, ()):
                     return self._shared_rate(quota, entity, user, client)
             entity = (("user", user_name),)
@@ -103,7 +101,7 @@ class ClientQuotaManager:
                 return self._shared_rate(quota, entity, "", client)
         return None
 
-    def _shared_rate(self, quota: str, entity: Entity, user: str, client: str) -> _Rate:
+    def _shared_rate(self, quota: str, entity: QuotaEntity, user: str, client: str) -> _Rate:
         key = (quota, user, client)
         rate = self._rates.get(key)
         if rate is None:

@@ -1,5 +1,8 @@
 """Cases for SASL, ACLs, quotas and SCRAM credentials."""
 
+import math
+from itertools import combinations
+
 from tests.compat.kafka.api_versions.session import BOTH, Session, case
 
 from quorate.kafka.protocol import Api, Message
@@ -110,6 +113,51 @@ def describe_client_quotas(session: Session) -> None:
     session.success(components=[{"entity_type": "ip", "match_type": 1, "match": None}])
     session.failure(components=request["components"] * 2)
     session.failure(components=[{"entity_type": "unheard", "match_type": 2, "match": None}])
+
+
+def _in_order(value: object) -> object:
+    """Return a response without its field names, because the comparison sorts lists of dictionaries."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    return list(map(_in_order, value)) if isinstance(value, list) else value
+
+
+@case(Api.ALTER_CLIENT_QUOTAS, 1, 1)
+def order_of_quotas(session: Session) -> None:
+    """Tests of clients depend on the order of entries, of an entity's parts, and of values."""
+    keys = ("producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate")
+
+    def entry(parts: dict[str, str | None], *keys: str, value: float = 1e6) -> Message:
+        entity = [{"entity_type": kind, "entity_name": name} for kind, name in parts.items()]
+        return {"entity": entity, "ops": [{"key": key, "value": value} for key in keys]}
+
+    def alter(*entries: Message) -> None:
+        session.record(_in_order(session.send(session.api, 1, entries=list(entries))))
+
+    def describe(count: int, *components: tuple[str, int, str | None]) -> None:
+        rows = [dict(zip(("entity_type", "match_type", "match"), each, strict=True)) for each in components]
+        found = session.poll(Api.DESCRIBE_CLIENT_QUOTAS, 1, lambda r: len(r["entries"] or ()) == count, components=rows)
+        session.record(_in_order(found))
+
+    subsets = [subset for size in range(1, 5) for subset in combinations(keys, size)]
+    alter(*(entry({"user": "shop", "client-id": f"till-{n}"}, *subset) for n, subset in enumerate(subsets)))
+    describe(len(subsets), ("user", 0, "shop"))
+    alter(entry({"user": "User1"}, *keys[:3]), entry({"user": "User1", "client-id": "Client1"}, *keys[:3]))
+    describe(2, ("user", 0, "User1"))
+    alter(*(entry({"user": user, "client-id": "till-0"}, keys[0]) for user in (None, "bär", "office", "store")))
+    describe(5, ("user", 2, None), ("client-id", 0, "till-0"))
+    twice = {"user": "twice", "client-id": None}
+    alter(entry(twice, keys[0]), entry(twice, keys[1]), entry({"user": "twice"}, keys[0], keys[0]))
+    describe(1, ("user", 0, "twice"))
+    alter(
+        entry({"user": ""}, keys[0]),
+        entry({"user": "large"}, keys[0], value=1e19),
+        entry({"user": "infinite"}, keys[0], value=math.inf),
+        entry({"ip": None}, "connection_creation_rate", value=3e9),
+    )
+    for invalid in (("user", 0, None), ("user", 1, "shop"), ("user", 2, "shop"), ("user", 3, None), ("", 2, None)):
+        describe(0, invalid)
+    describe(0, ("user", 2, None), ("ip", 2, None))
 
 
 def _credential(name: str, mechanism: int = SCRAM_SHA_256, iterations: int = 4096) -> Message:

@@ -2,12 +2,14 @@
 
 from typing import Final
 
-from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.image import MetadataImage, QuotaEntity
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.java_hashes import entity_hash, hash_map_order, java_hash
 
 _EXACT, _DEFAULT, _ANY = 0, 1, 2
 """The match types of DescribeClientQuotas."""
+_MATCH_TYPES: Final = {_EXACT: "EXACT", _DEFAULT: "DEFAULT", _ANY: "SPECIFIED"}
 _TYPES: Final = ("user", "client-id", "ip")
 
 
@@ -26,41 +28,25 @@ class QuotaAndCredentialApis:
     # ---- quotas
 
     def describe_quotas(self, request: Request) -> None:
-        message = request.message
-        components: dict[str, tuple[int, str | None]] = {}
+        message, quotas = request.message, self._image.quotas
         try:
-            for row in message["components"]:
-                type_ = row["entity_type"]
-                if type_ not in _TYPES:
-                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unsupported entity type {type_}")
-                if type_ in components:
-                    raise KafkaError(
-                        ErrorCode.INVALID_REQUEST, f"Entity type {type_} cannot appear more than once in the filter."
-                    )
-                if row["match_type"] not in (_EXACT, _DEFAULT, _ANY):
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unexpected match type: {row['match_type']}")
-                components[type_] = row["match_type"], row["match"]
-            if "ip" in components and len(components) > 1:
-                raise KafkaError(
-                    ErrorCode.INVALID_REQUEST,
-                    "Invalid entity filter component combination, IP filter component should not be used with user "
-                    "or clientId filter component.",
-                )
+            components = _components(message["components"])
         except KafkaError as error:
             request.respond({"error_code": error.code, "error_message": error.message, "entries": None})
             return
-        entries = []
-        for entity, values in self._image.quotas.items():
-            names = dict(entity)
-            if (not message["strict"] or len(names) == len(components)) and all(
-                type_ in names and _matches(names[type_], *kind) for type_, kind in components.items()
-            ):
-                entries.append(
-                    {
-                        "entity": [{"entity_type": type_, "entity_name": name} for type_, name in entity],
-                        "values": [{"key": key, "value": value} for key, value in values.items()],
-                    }
-                )
+        # Kafka copies the entities that match the first component to a hash map, and then removes the others.
+        candidates = [entity for entity in quotas if _matches(entity, components[:1])]
+        entries = [
+            {
+                "entity": [{"entity_type": type_, "entity_name": name} for type_, name in entity],
+                "values": [
+                    {"key": key, "value": quotas[entity][key]}
+                    for key in hash_map_order(quotas[entity], java_hash, copied=True)
+                ],
+            }
+            for entity in hash_map_order(candidates, entity_hash, copied=True)
+            if _matches(entity, components) and (not message["strict"] or len(entity) == len(components))
+        ]
         request.respond({"error_message": "", "entries": entries})
 
     # ---- SCRAM
@@ -88,6 +74,39 @@ class QuotaAndCredentialApis:
         request.respond({"error_message": "", "results": results})
 
 
-def _matches(name: str | None, kind: int, match_name: str | None) -> bool:
-    """Return whether an entity name matches a filter. The default entity has the name None."""
-    return kind == _ANY or (name is None if kind == _DEFAULT else name == match_name)
+def _components(rows: list[Message]) -> list[Message]:
+    """Validate a filter, and return its components in the order in which Kafka applies them. Raises KafkaError."""
+    by_type: dict[str, Message] = {}
+    for row in rows:
+        type_, kind, reason = row["entity_type"], row["match_type"], ""
+        if not type_:
+            reason = "Invalid empty entity type."
+        elif type_ in by_type:
+            reason = f"Entity type {type_} cannot appear more than once in the filter."
+        elif type_ not in _TYPES:
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unsupported entity type {type_}")
+        elif kind not in _MATCH_TYPES:
+            reason = f"Unknown match type {kind}"
+        elif (kind == _EXACT) == (row["match"] is None):
+            mistake = "set match string to null" if kind == _EXACT else "also specified a match string"
+            reason = f"Request specified MATCH_TYPE_{_MATCH_TYPES[kind]}, but {mistake}."
+        if reason:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
+        by_type[type_] = row
+    if "ip" in by_type and len(by_type) > 1:
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST,
+            "Invalid entity filter component combination. IP filter component should not be used with user or "
+            "clientId filter component.",
+        )
+    ordered = [by_type[type_] for type_ in hash_map_order(by_type, java_hash)]
+    return sorted(ordered, key=lambda row: row["match_type"] == _ANY)
+
+
+def _matches(entity: QuotaEntity, components: list[Message]) -> bool:
+    """Return whether an entity matches all components. The default entity has the name None."""
+    names = dict(entity)
+    return all(
+        row["entity_type"] in names and (row["match_type"] == _ANY or names[row["entity_type"]] == row["match"])
+        for row in components
+    )
