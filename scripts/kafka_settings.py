@@ -3,10 +3,12 @@
 Usage: python scripts/kafka_settings.py
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from quorate.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
 from quorate.kafka.config import definitions, security, unsafe
 from quorate.kafka.config.definitions import ConfigKey
 from quorate.kafka.config.dynamic import needs_restart
@@ -24,8 +26,10 @@ This page lists every broker, topic and group setting of Apache Kafka 4.4. Each 
 refused. [Kafka](kafka.md#settings) explains how to set them, and lists the settings that only Quorate has.
 
 The defaults in the tables are Kafka's. A *dynamic* setting can be changed with `kafka-configs` while the broker runs.
+DescribeConfigs returns these descriptions with `include_documentation`, so its texts differ from Apache Kafka's.
 """
 _UNLIMITED = ("2147483647", "9223372036854775807")
+_LITERAL = re.compile(r"'\w+'|__\w+|\w+(?:[.=@:]/*\w+)+")
 _REFUSED = {
     **{name: ("another Java class", f"without it, {result}") for name, result in unsafe.PLUGINS.items()},
     **{name: ("`true`", why) for name, why in unsafe.FEATURES.items()},
@@ -77,19 +81,25 @@ def _default(key: ConfigKey | None) -> str:
     return "unlimited" if text in _UNLIMITED else _code(*text.split(",")) if text else ""
 
 
+def _description(name: str, text: str) -> str:
+    """Return the text of DescribeConfigs and the note, with names and values as code."""
+    text = _LITERAL.sub(lambda found: _code(found[0].strip("'")), text)
+    return f"{text} {NOTES.get(name, '')}".strip()
+
+
 def _overrides(title: str, text: str, keys: Mapping[str, ConfigKey]) -> Iterator[str]:
-    yield from _header(title, text, "Setting", "Default", "Broker setting", "Notes")
+    yield from _header(title, text, "Setting", "Default", "Broker setting", "Description")
     for key in filter(has_effect, keys.values()):
-        yield _row(_code(key.name), _default(key), _code(*dict(key.synonyms)), NOTES.get(key.name, ""))
+        yield _row(_code(key.name), _default(key), _code(*dict(key.synonyms)), _description(key.name, describe(key)))
 
 
 def _lines() -> Iterator[str]:
     text = "These settings of `server.properties` are supported."
-    yield from _header("Broker and controller settings", text, "Setting", "Default", "Dynamic", "Notes")
+    yield from _header("Broker and controller settings", text, "Setting", "Default", "Dynamic", "Description")
     for name in sorted(broker_settings()):
         key = definitions.broker().get(name)
         dynamic = key is not None and key.update and not needs_restart(name)
-        yield _row(_code(name), _default(key), "yes" if dynamic else "", NOTES.get(name, ""))
+        yield _row(_code(name), _default(key), "yes" if dynamic else "", _description(name, DESCRIPTIONS[name]))
     text = "These settings are supported and dynamic. The broker setting supplies the default."
     yield from _overrides("Topic settings", text, definitions.topic())
     yield from _overrides("Group settings", text, group())

@@ -197,6 +197,8 @@ NO_EFFECT = {
         "kafka.metrics.*",
         "metric*",
         "telemetry.*",
+        "interval.ms",
+        "match",
         "controller.performance.*",
     ),
     "Quorate does not load Java classes": ("*.class", "*.class.name", "security.providers"),

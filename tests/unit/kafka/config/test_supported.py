@@ -2,6 +2,8 @@
 
 from scripts import kafka_settings
 
+from quorate.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
+from quorate.kafka.config import definitions, groups
 from quorate.kafka.config.supported import NO_EFFECT, NOTES
 
 
@@ -17,3 +19,12 @@ def test_every_setting_without_effect_has_a_reason() -> None:
 
 def test_notes_are_about_supported_settings() -> None:
     assert NOTES.keys() <= kafka_settings.supported()
+
+
+def test_description_says_that_a_setting_has_no_effect_exactly_if_the_page_does() -> None:
+    tables = (definitions.broker(), definitions.topic(), groups.group(), groups.client_metrics())
+    texts = {name: describe(key) for table in tables for name, key in table.items()}
+    ignored = {name for names in kafka_settings.without_effect().values() for name in names}
+    assert {name for name, text in texts.items() if "no effect here: " in text} == {*ignored, *groups.client_metrics()}
+    assert [name for name, text in texts.items() if text.endswith("no effect here.")] == []
+    assert DESCRIPTIONS.keys() <= {*texts, *kafka_settings.supported()}

@@ -19,6 +19,12 @@ from quorate.kafka.protocol.messages import encode_response_array
 LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
 """More values of Kafka's ``ConfigSource``."""
 _RESOURCES: Final = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
+_DEFINITIONS: Final = {
+    TOPIC: definitions.topic,
+    BROKER: definitions.broker,
+    CLIENT_METRICS: groups.client_metrics,
+    GROUP: groups.group,
+}
 
 
 class DescribeConfigsApis:
@@ -69,7 +75,7 @@ class DescribeConfigsApis:
             named = {"resource_type": type_, "resource_name": name}
             try:
                 if source not in shared:
-                    shared[source] = _encode(request, self._describe(type_, name), keys)
+                    shared[source] = _encode(request, type_, self._describe(type_, name), keys)
             except KafkaError as error:
                 results.append({**named, "error_code": error.code, "error_message": error.message})
             else:
@@ -168,13 +174,20 @@ def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> 
         )
 
 
-def _encode(request: Request, rows: list[Message], keys: frozenset[str]) -> EncodedArray:
+def _encode(request: Request, type_: int, rows: list[Message], keys: frozenset[str]) -> EncodedArray:
     """Encode the config entries that ``keys`` names, or all if it is empty."""
     if keys:
         rows = [row for row in rows if row["name"] in keys]
     if not request.message["include_synonyms"]:
         for row in rows:
             row["synonyms"] = []
+    if request.message["include_documentation"] and type_ in _DEFINITIONS:
+        from quorate.kafka.apis.admin.config_descriptions import describe
+
+        known = _DEFINITIONS[type_]()
+        for row in rows:
+            if row["name"] in known:
+                row["documentation"] = describe(known[row["name"]])
     return encode_response_array(request.header, ("results", "configs"), rows)
 
 
