@@ -95,7 +95,7 @@ class Retry:
         metrics: The counters of all calls.
 
     Raises:
-        UsageError: A limit or a pause is out of range.
+        UsageError: A limit or a pause is out of range, or a callback other than ``async_sleep`` is an async function.
     """
 
     def __init__(
@@ -118,6 +118,9 @@ class Retry:
             raise UsageError(
                 f"pauses from {first_pause} to {longest_pause} s: expected at least 0, and no less than the first"
             )
+        for name, callback in (("classify", classify), ("on_conflict", on_conflict), ("sleep", sleep)):
+            if inspect.iscoroutinefunction(callback):
+                raise UsageError(f"{name} is an async function, expected a plain one, because it is not awaited")
         self.metrics = Metrics()
         self._deadline = deadline
         self._attempts = attempts
@@ -197,7 +200,9 @@ class Retry:
         """Retry an async function. ``pending`` is the awaitable of the current attempt, if that has started."""
         while True:
             try:
-                value = await (again() if pending is None else pending)
+                value = again() if pending is None else pending
+                if inspect.isawaitable(value):
+                    value = await value
             except Exception as error:
                 pending = None
                 await self._async_sleep(self._pause(function, attempt, began, error))

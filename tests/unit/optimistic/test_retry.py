@@ -122,6 +122,18 @@ def test_coroutines_are_awaited_and_cancellation_propagates() -> None:
     assert len(time.pauses) == 2
 
 
+def test_acall_accepts_a_plain_function() -> None:
+    """An error would come after the function has committed."""
+    plain: Any = Conflicting(1)
+    assert asyncio.run(retrying(FakeTime()).acall(plain)) == "done"
+
+
+@pytest.mark.parametrize("setting", ["classify", "on_conflict", "sleep"])
+def test_async_callback_is_rejected(setting: str) -> None:
+    with pytest.raises(UsageError, match=f"{setting} is an async function"):
+        retry(**{setting: asyncio.sleep})
+
+
 def counted(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a function as metrics and tracing libraries do: the wrapper is not a coroutine function."""
 
