@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -272,6 +273,18 @@ def test_writes_are_discarded_if_transaction_function_raises(kv: Client) -> None
 
     with pytest.raises(KeyError, match="of the user's"):
         kv.transact(fails)
+    assert kv.get("k") is None
+
+
+def test_transaction_with_a_forgotten_await_writes_nothing(kv: Client) -> None:
+    async def forgets(transaction: Any) -> None:
+        await transaction.put("k", b"")
+        transaction.put("other", b"")
+
+    with pytest.raises(UsageError, match=r"tx\.put\(\) at .*test_client.py:\d+ was not awaited"):
+        kv._thread.run(kv._inner.transact(forgets))
+    with pytest.raises(UsageError, match=r"forgets.* needs an event loop"):
+        _ = kv.transact(forgets)
     assert kv.get("k") is None
 
 

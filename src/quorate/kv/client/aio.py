@@ -391,6 +391,7 @@ class Client:
 
         Raises:
             DeadlineExceededError: No attempt committed in time.
+            UsageError: ``function`` did not await a call of the transaction. Nothing is written.
             Exception: Any exception of ``function`` is passed on, and nothing is written.
         """
         deadline, seconds = self._deadline(timeout)
@@ -403,6 +404,7 @@ class Client:
             transaction = AsyncTransaction(self._requests, deadline, seconds, local=conflicts > 0)
             try:
                 value = await function(transaction)
+                transaction.check_awaited()
                 # An intent in the shard may be decided, and finished between two reads. Then even a read-only
                 # transaction is validated.
                 if transaction.writes or (transaction.revision and (transaction.local or transaction.preparing)):

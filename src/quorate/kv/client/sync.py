@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from quorate.common.awaiting import refuse_coroutine
 from quorate.kv.client import aio
 from quorate.kv.client.coordinator import CoordinatorClient
 from quorate.kv.client.errors import RequestRejectedError
@@ -169,11 +170,13 @@ class Client:
     def transact(self, function: Callable[[Transaction], Value], *, timeout: float | None = None) -> Value:
         """Run a function as a serializable transaction, and return its result. See ``aio.Client.transact``.
 
-        ``function`` blocks, so it runs in a worker thread.
+        ``function`` blocks, so it runs in a worker thread. An async function raises ``UsageError``.
         """
 
         async def attempt(transaction: AsyncTransaction) -> Value:
-            return await asyncio.to_thread(function, Transaction(self._thread, transaction))
+            value = await asyncio.to_thread(function, Transaction(self._thread, transaction))
+            refuse_coroutine(value, function, "quorate.kv.client.aio.Client")
+            return value
 
         return self._thread.run(self._inner.transact(attempt, timeout=timeout))
 

@@ -8,6 +8,7 @@ Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981
 
 from collections.abc import Sequence
 
+from quorate.common.awaiting import Calls, must_await
 from quorate.errors import UsageError
 from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
 from quorate.kv.client.requests import Requests
@@ -41,6 +42,7 @@ class AsyncTransaction:
         self.local = local
         self.preparing = False
         """True if the shard had an intent during a read. The snapshot may then lack a decided transaction."""
+        self._calls = Calls()
         self._requests = requests
         self._deadline = deadline
         self._seconds = seconds
@@ -57,6 +59,7 @@ class AsyncTransaction:
             )
         self.group = group
 
+    @must_await("tx")
     async def get(self, key: Key) -> Item | None:
         """Read a key at the transaction's revision.
 
@@ -81,6 +84,7 @@ class AsyncTransaction:
         self._reads[data] = 0 if item is None else item.modified
         return None if item is None else Item(item)
 
+    @must_await("tx")
     async def list(self, prefix: Key) -> Sequence[Item]:
         """Read all keys with a prefix at the transaction's revision.
 
@@ -112,6 +116,7 @@ class AsyncTransaction:
         self._ranges[start, end] = None
         return found
 
+    @must_await("tx")
     async def put(self, key: Key, value: bytes, *, lease: int = 0) -> None:
         """Set the key when the transaction commits.
 
@@ -127,6 +132,7 @@ class AsyncTransaction:
         await self._enter(write.key)
         self._writes[write.key] = write
 
+    @must_await("tx")
     async def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits. The errors are those of ``put``."""
         write = delete(key)
@@ -134,6 +140,11 @@ class AsyncTransaction:
         self._writes[write.key] = write
 
     # ---- For the client
+
+    def check_awaited(self) -> None:
+        """Raise UsageError if the function has returned without awaiting one of its calls."""
+        if forgotten := self._calls.not_awaited():
+            raise UsageError(f"the transaction has written nothing, because {forgotten}")
 
     @property
     def writes(self) -> Sequence[Write]:
