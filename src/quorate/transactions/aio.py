@@ -22,6 +22,7 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from quorate.common.awaiting import Calls, must_await
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
@@ -31,7 +32,7 @@ from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import BranchOptions
-from quorate.transactions.engine import APPLYING_MAX, early_of, finished
+from quorate.transactions.engine import APPLYING_MAX, OPEN, early_of, finished
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.aio import AsyncExecutor, discard_result
 from quorate.transactions.gtid import Gtid
@@ -231,10 +232,19 @@ async def _shielded(task: "asyncio.Task[Any]") -> None:
         raise
 
 
+def _why_not_awaitable() -> str:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return "its thread has no event loop; call it in an async def function, or use quorate.transactions.sync"
+    return ""
+
+
 class Transaction(BaseTransaction):
     """A distributed transaction, created by ``Coordinator.transaction``.
 
-    Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back.
+    Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back. If a call of one of
+    its coroutines was not awaited, it is rolled back instead of committed, and ``UsageError`` names the call.
 
     Args:
         coordinator: The coordinator that created it.
@@ -246,6 +256,7 @@ class Transaction(BaseTransaction):
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
         super().__init__(coordinator, gtid, early)
+        self._calls = Calls(_why_not_awaitable)
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
@@ -272,6 +283,7 @@ class Transaction(BaseTransaction):
         finally:
             self._txn.leave()
 
+    @must_await("tx")
     async def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
         """Start a branch of this transaction in a participant.
 
@@ -312,7 +324,10 @@ class Transaction(BaseTransaction):
         if part is not None:
             return part.handle
         connection = None if session is None else what
-        return (await self.coordinator.executor.run(txn.begin(participant, session, connection, modes))).handle
+        handle = (await self.coordinator.executor.run(txn.begin(participant, session, connection, modes))).handle
+        if isinstance(handle, AsyncKv):
+            handle._calls = self._calls
+        return handle
 
     @property
     def kv(self) -> "AsyncKv":
@@ -323,14 +338,17 @@ class Transaction(BaseTransaction):
         """
         if self._kv is None:
             self._kv = AsyncKv(self._kv_client(Client))
+            self._kv._calls = self._calls
             self._txn.write_set = self._kv.write_set
         return self._kv
 
+    @must_await("tx", ends=True)
     async def prepare(self) -> None:
         """Run only the first phase. Afterwards the transaction can only be committed or rolled back.
 
         Raises:
             AbortedError: A participant voted no, or the deadline passed.
+            UsageError: The transaction is not active, or an earlier call was not awaited.
         """
         task = self.coordinator.in_background(self._prepare())
         try:
@@ -339,7 +357,15 @@ class Transaction(BaseTransaction):
             self._prepare_cancelled = True
             raise
 
+    async def _check_awaited(self) -> None:
+        """Roll back and raise UsageError if the application has forgotten an ``await``."""
+        if self.state in OPEN and (forgotten := self._calls.not_awaited()):
+            error = self._txn.cause = UsageError(f"transaction {self.gtid} is rolled back, because {forgotten}")
+            await self._rollback()
+            raise error
+
     async def _prepare(self) -> None:
+        await self._check_awaited()
         try:
             await self.coordinator.executor.run(self._txn.prepare())
         except BaseException:
@@ -357,7 +383,7 @@ class Transaction(BaseTransaction):
         """
         self._txn.check_active()
         if self._znodes is None:
-            self._znodes = AsyncZnodes(self._ensemble(), self.coordinator.executor)
+            self._znodes = AsyncZnodes(self._ensemble(), self.coordinator.executor, self._calls)
             self._txn.write_set = self._znodes.write_set
         return self._znodes
 
@@ -370,6 +396,7 @@ class Transaction(BaseTransaction):
             except Exception:
                 self._txn.hook_failed(hook)
 
+    @must_await("tx", ends=True)
     async def commit(self) -> None:
         """Commit the transaction, and run its ``on_commit`` hooks. The commit continues if the caller is cancelled.
 
@@ -378,7 +405,7 @@ class Transaction(BaseTransaction):
             NotYetAppliedError: The transaction is committed, but recovery must still notify some participants.
             InDoubtError: The outcome is unknown to this process. All participants will still reach the same one.
             HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
-            UsageError: The transaction has already ended.
+            UsageError: The transaction has already ended, or is rolled back because a call was not awaited.
         """
         try:
             if self._enlisted is None:
@@ -406,6 +433,7 @@ class Transaction(BaseTransaction):
         await self._call_hooks()
 
     async def _commit(self) -> None:
+        await self._check_awaited()
         txn, executor = self._txn, self.coordinator.executor
         try:
             ended: CommitResult = await executor.run(txn.commit())
@@ -434,6 +462,7 @@ class Transaction(BaseTransaction):
         if record is not None:
             self.coordinator.mark_completed(record)
 
+    @must_await("tx", ends=True)
     async def rollback(self) -> None:
         """Roll back all branches.
 

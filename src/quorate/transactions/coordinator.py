@@ -169,11 +169,13 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
             AbortedError: The transaction can no longer commit.
         """
         from quorate.transactions.sqlalchemy.enlisted import in_greenlet
-        from quorate.transactions.sqlalchemy.listeners import enlist_in
+        from quorate.transactions.sqlalchemy.listeners import scope_for_events
 
-        if self._asynchronous:
-            return in_greenlet(enlist_in, self, session, participant)
-        return enlist_in(self, session, participant)
+        scope, kafka = scope_for_events(self, session, participant)
+        if not self._asynchronous:
+            return scope.enlist(kafka)
+        transaction: Any = scope.transaction
+        return transaction._calls.add("coordinator.enlist", in_greenlet(scope.enlist, kafka))
 
     @abstractmethod
     def begin(self, gtid: Gtid) -> Any:

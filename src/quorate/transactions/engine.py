@@ -18,7 +18,7 @@ from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import LossCheck
-from quorate.transactions.drivers import session_for
+from quorate.transactions.drivers import is_asynchronous, session_for
 from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, BranchOptions, Session, check_idle
 from quorate.transactions.errors import (
     AbortedError,
@@ -155,6 +155,15 @@ class Engine:
         began = time.time()
         return gtids.new(self.space, began, seconds, secrets.randbits(gtids.RANDOM_BITS), self.terms.current(began))
 
+    def check_kind(self, what: str, asynchronous: bool) -> None:
+        """Raise UsageError unless the coordinator and ``what`` are both asynchronous or both blocking."""
+        if asynchronous != self.asynchronous:
+            raise UsageError(
+                f"an asynchronous {what} needs quorate.transactions.Coordinator, but this one is for blocking code"
+                if asynchronous
+                else f"a blocking {what} needs quorate.transactions.sync.Coordinator, but this one is for asyncio"
+            )
+
     def find(self, what: Any, resource: Any) -> tuple[Participant | None, Session | None]:
         """Return the participant of ``what``, and its session if it is a connection.
 
@@ -168,6 +177,9 @@ class Engine:
         if isinstance(what, Participant):
             raise _unregistered_error(what)
         session = session_for(what)
+        if not self.asynchronous:
+            # The reverse works, because the coordinator's own statements never block the event loop.
+            self.check_kind("connection", is_asynchronous(session))
         kind = session.kind
         if resource is not None:
             participant = self.named(resource) if isinstance(resource, str) else resource
@@ -436,6 +448,8 @@ class TransactionState:
         """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
         """The exception that ended the application's block, if there was one."""
+        self.abandoned = False
+        """True if the application's thread may still use the connections after a rollback, which then closes them."""
         self._trace = trace_of(gtid.text)
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
@@ -527,7 +541,7 @@ class TransactionState:
         """Start the participant's branch. ``connection`` is the caller's own, which may be wrapped.
 
         Raises:
-            UsageError: The participant does not support ``modes``.
+            UsageError: The participant does not support ``modes``, or the transaction has ended in the meantime.
             AbortedError: The participant did not respond before the deadline.
         """
         branch = Branch(self.gtid, participant.name)
@@ -537,7 +551,18 @@ class TransactionState:
         except StepTimeoutError as error:
             raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
         part.handle = found if connection is None else connection
-        self.parts.append(part)
+        with self._ending:
+            late = self.state != ACTIVE
+            if not late:
+                self.parts.append(part)
+        if late:
+            # Another task or thread has ended the transaction without this branch.
+            try:
+                yield from abort([part])
+            finally:
+                participant.let_go(branch)
+                self.return_sessions()
+            raise UsageError(f"transaction {self.gtid.text} is {self.state}: {participant.name} was enlisted too late")
         if part.reads:
             self._readers.append(part)
         if isinstance(participant, DatabaseParticipant):
@@ -586,6 +611,14 @@ class TransactionState:
             else:
                 self._borrowed.append((pool, session))
                 return session.connection
+
+    def sessions(self) -> list[Session | None]:
+        """Return the session of each branch in a database, or None if the branch no longer has one."""
+        return [
+            part.participant.session_of(part.branch)
+            for part in self.parts
+            if isinstance(part.participant, DatabaseParticipant)
+        ]
 
     def return_sessions(self) -> None:
         """Return the pooled connections, unless another task or thread is ending the transaction with them."""
@@ -771,6 +804,11 @@ class TransactionState:
         """Roll back. Raises HeuristicOutcomeError, and after ``prepare`` also InDoubtError or UsageError."""
         was_prepared = self._leave_open(ABORTED) == PREPARED
         self._ended(ABORTED, "aborted", None, self.cause, logging.DEBUG)
+        # Its traceback would keep the application's sessions alive, and so their connections out of the pool.
+        self.cause = None
+        if self.abandoned:
+            for session in filter(None, self.sessions()):
+                session.disconnect()
         decisions, by, reason = self.engine.log, self.engine.by, "its program rolled it back"
         try:
             if not was_prepared:

@@ -21,7 +21,8 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from quorate.errors import QuorateError
+from quorate.common.awaiting import refuse_coroutine
+from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
@@ -279,9 +280,12 @@ class Transaction(BaseTransaction):
         self._enlisted: EnlistedResources | None = None
         self._blocks: list[AtomicBlock] = []
         """The atomic blocks of enlisted Django connections."""
+        self._thread: int | None = None
+        """The thread of the ``with`` block, or else that of the Django connections."""
         self._znodes: Znodes | None = None
 
     def __enter__(self) -> "Transaction":
+        self._thread = self._thread or threading.get_ident()
         self._txn.enter()
         return self
 
@@ -289,15 +293,27 @@ class Transaction(BaseTransaction):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if not self._must_end(error):
-                return
-            if error is None:
-                self.commit()
-            else:
-                self._txn.cause = error
-                self.rollback()
+            self._end(error)
         finally:
             self._txn.leave()
+
+    def _end(self, error: BaseException | None) -> None:
+        """Commit, or roll back if the application's block has raised ``error``."""
+        if not self._must_end(error):
+            return
+        if error is None:
+            self.commit()
+        else:
+            self._txn.cause = error
+            self.rollback()
+
+    def _check_thread(self) -> None:
+        """Raise UsageError if Django's connections would begin their atomic blocks in one thread and end in another."""
+        if self._thread not in (None, threading.get_ident()):
+            raise UsageError(
+                f"transaction {self.gtid} is used by two threads, but Django's connections belong to one; begin it, "
+                "enlist them and end it in the same thread"
+            )
 
     def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
         """Start a branch in a participant, and return its connection. See ``aio.Transaction.enlist``.
@@ -312,7 +328,10 @@ class Transaction(BaseTransaction):
             from quorate.transactions.django import enlist
 
             self._txn.check_active()
-            return enlist(self, self._blocks, what, resource)
+            self._check_thread()
+            connection = enlist(self, self._blocks, what, resource)
+            self._thread = threading.get_ident()
+            return connection
         if framework == SQLALCHEMY:
             if self._enlisted is None:
                 from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
@@ -373,7 +392,7 @@ class Transaction(BaseTransaction):
             hooks += block.leave(self._txn.state == COMMITTED)
         for hook in hooks:
             try:
-                hook()
+                refuse_coroutine(hook(), hook, "quorate.transactions.Coordinator")
             except Exception:
                 self._txn.hook_failed(hook)
 
@@ -387,6 +406,8 @@ class Transaction(BaseTransaction):
             HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
             UsageError: The transaction has already ended.
         """
+        if self._blocks:
+            self._check_thread()
         try:
             self._check_django()
             if self._enlisted is None:
@@ -463,6 +484,8 @@ class Transaction(BaseTransaction):
             InDoubtError: The transaction is prepared, and the decision log does not respond. Recovery ends it.
             UsageError: The transaction has already ended, or was prepared and then committed by hand.
         """
+        if self._blocks:
+            self._check_thread()
         try:
             self._roll_back()
         finally:

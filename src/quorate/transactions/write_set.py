@@ -7,6 +7,7 @@ needs no prepare (``logs``). In any other shard they become a branch (``particip
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from quorate.common.awaiting import Calls, must_await
 from quorate.errors import UsageError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.records import Item, delete, key_bytes, modified_at, put, version_is
@@ -83,9 +84,12 @@ class AsyncKv:
     """
 
     def __init__(self, client: AsyncClient) -> None:
+        self._calls = Calls()
+        """The transaction that hands this object to the application replaces this with its own."""
         self.write_set = WriteSet()
         self._client = client
 
+    @must_await("kv")
     async def get(self, key: str | bytes) -> bytes | None:
         """Return a key's value, or None if it does not exist.
 

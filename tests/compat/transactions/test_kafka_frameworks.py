@@ -174,6 +174,10 @@ def test_async_sessions(shop: Shop, driver: str) -> None:
                     await end()
                 (await coordinator.enlist(session, "events")).send(shop.name, "no row")
                 await session.commit()
+                await session.execute(insert(shop, "no event"))
+                coordinator.enlist(session, "events")
+                with pytest.raises(UsageError, match=r"coordinator\.enlist\(\) at .* was not awaited"):
+                    await session.commit()
         await engine.dispose()
 
     asyncio.run(main())

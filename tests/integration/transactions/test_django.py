@@ -332,6 +332,19 @@ def test_transaction_that_django_would_not_commit_is_aborted(
         assert sold(shop) == ({}, 10)
 
 
+def test_transaction_stays_in_one_thread(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
+    """Otherwise a thread's connection would stay in the atomic block, as under FastAPI or ``sync_to_async``."""
+    with ThreadPoolExecutor(1) as threads, coordinator.transaction() as tx:
+        with pytest.raises(UsageError, match="used by two threads"):
+            threads.submit(lambda: tx.enlist(connections["default"])).result()
+        tx.enlist(connections["default"])
+        for end in (tx.commit, tx.rollback):
+            with pytest.raises(UsageError, match="used by two threads"):
+                threads.submit(end).result()
+    assert tx.state == "committed"
+    assert not connections["default"].in_atomic_block
+
+
 def test_invalid_enlistments_are_rejected(shop: tuple[Any, Any], coordinator: Coordinator, decisions: Path) -> None:
     with transaction.atomic(), pytest.raises(UsageError, match=r"in an atomic block already.*non_atomic_requests"):
         coordinator.transaction().enlist(connections["default"])

@@ -152,6 +152,10 @@ def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvSer
                 for key in (*KEYS, DECISION_SHARD_KEY):
                     tx.kv.put(key, b"new")
                 tx.kv.delete("z")
+            forgetful = co.transaction()
+            _ = forgetful.kv.get("a")
+            with pytest.raises(UsageError, match=r"kv\.get\(\) at .* was not awaited"):
+                await forgetful.commit()
             lost = co.transaction()
             lost.kv.put("n", b"newest")
             lost.kv.put("a", b"newest", version=1)
@@ -419,6 +423,10 @@ def test_two_store_participants_with_asyncio(kv: Client, cluster: KvService, tmp
                 one.put("a", b"new")
                 two.put("n", b"new")
                 two.put("z", b"new")
+            forgetful = co.transaction()
+            (await forgetful.enlist("one")).get("a")
+            with pytest.raises(UsageError, match=r"kv\.get\(\) at .* was not awaited"):
+                await forgetful.commit()
             lost = co.transaction()
             for name in ("one", "two"):
                 (await lost.enlist(name)).put("a", b"no")

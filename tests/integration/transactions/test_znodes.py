@@ -446,6 +446,11 @@ def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: str, client: Kaz
             assert client.get(root + "/note")[0] == b"n"
             with pytest.raises(AbortedError, match="stock: it has been changed"):
                 await disturbed(coordinator)
+            forgetful = coordinator.transaction()
+            _ = forgetful.znodes.exists(root + "/note")
+            forgetful.znodes.delete(root + "/note")
+            with pytest.raises(UsageError, match=r"tx\.znodes\.exists\(\) at .* was not awaited"):
+                await forgetful.commit()
             with pytest.raises(UsageError, match=r"no tx\.kv"):
                 coordinator.transaction().kv  # noqa: B018
             assert client.exists(root + "/note")

@@ -1,7 +1,9 @@
 """The sync and async coordinators with in-memory participants: outcomes, hooks, concurrency and shutdown."""
 
 import asyncio
+import inspect
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from fractions import Fraction
@@ -11,12 +13,15 @@ from tests.unit.transactions.coordinators import Async, Pair, Sync
 from tests.unit.transactions.memory import Memory, MemoryLog, Store
 
 from quorate.errors import UsageError
-from quorate.transactions import Branch, Vote
+from quorate.kv.client.transaction import AsyncTransaction
+from quorate.transactions import Branch, Transaction, Vote
 from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.errors import AbortedError, ConnectionBrokenError
 from quorate.transactions.gtid import parse
+from quorate.transactions.participants.znodes import AsyncZnodes
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator
+from quorate.transactions.write_set import AsyncKv
 
 TIMEOUT_S = 30.0
 
@@ -51,6 +56,21 @@ def test_application_exception_rolls_back(pair: Pair) -> None:
     assert counts(pair) == (1, 0, 1, 0, 0)
     assert [list(store.branches.values()) for store in pair.stores.values()] == [["rolled back"], ["rolled back"]]
     assert pair.log.calls == []
+
+
+def test_rollback_does_not_keep_the_exception(pair: Pair) -> None:
+    """Its traceback refers to the application's sessions, whose connections must be able to return to their pool."""
+
+    class ApplicationError(ZeroDivisionError):
+        def __init__(self) -> None:
+            alive.add(self)
+
+    def fails(pair: Pair) -> None:
+        raise ApplicationError
+
+    alive: weakref.WeakSet[Exception] = weakref.WeakSet()
+    assert pair.transact(fails) == "aborted"
+    assert not alive
 
 
 def test_no_vote_aborts(pair: Pair) -> None:
@@ -164,6 +184,74 @@ def test_coroutine_hooks_require_async_coordinator() -> None:
         # the wrong type is the case under test
         blocking.coordinator.transaction().on_commit(7)  # type: ignore[arg-type]
     blocking.close()
+
+
+def test_blocking_coordinator_reports_a_hook_that_returns_a_coroutine(caplog: pytest.LogCaptureFixture) -> None:
+    pair = Sync()
+    assert pair.transact(lambda pair: pair.tx.on_commit(lambda: asyncio.sleep(0))) == "committed"
+    pair.close()
+    assert "needs an event loop" in caplog.text
+
+
+# ---- forgotten awaits
+
+
+@pytest.mark.parametrize("end", ["commit", "prepare"])
+@pytest.mark.parametrize("method", ["enlist", "prepare", "commit", "rollback"])
+def test_commit_after_a_forgotten_await_rolls_back(method: str, end: str) -> None:
+    pair = Async()
+
+    async def main() -> None:
+        tx = pair.coordinator.transaction()
+        await tx.enlist("a")
+        getattr(tx, method)(*["b"] * (method == "enlist"))
+        with pytest.raises(UsageError, match=rf"{tx.gtid}.*tx\.{method}\(\) at .*test_engine.py:\d+ was not awaited"):
+            await getattr(tx, end)()
+        assert (tx.state, pair.stores["a"].branches) == ("aborted", {tx.gtid: "rolled back"})
+
+    pair.loop.run_until_complete(main())
+    pair.close()
+
+
+def test_every_coroutine_of_a_transaction_is_tracked() -> None:
+    """A new coroutine method needs ``must_await``. The exceptions are called only by the integrations."""
+    for kind in (Transaction, AsyncKv, AsyncZnodes, AsyncTransaction):
+        untracked = {name for name, _ in inspect.getmembers(kind, inspect.iscoroutinefunction) if name[0] != "_"}
+        assert untracked <= {"end_by_commit", "end_by_rollback"}
+
+
+def test_call_without_an_event_loop_fails_at_once() -> None:
+    pair = Async()
+    with pytest.raises(UsageError, match=r"tx\.enlist\(\) at .* no event loop.*transactions\.sync"):
+        _ = pair.coordinator.transaction().enlist("a")
+    pair.close()
+
+
+def test_enlist_that_is_still_running_prevents_the_commit_and_leaves_no_branch() -> None:
+    pair = Async()
+
+    async def main() -> None:
+        gate, beginning = asyncio.Event(), asyncio.Event()
+        original = pair.b.begin
+
+        async def begin(branch: Branch) -> str:
+            beginning.set()
+            await gate.wait()
+            return original(branch)
+
+        pair.b.begin = begin  # type: ignore[method-assign,assignment]  # patches this instance
+        tx = pair.coordinator.transaction()
+        enlisting = asyncio.create_task(tx.enlist("b"))
+        await beginning.wait()
+        with pytest.raises(UsageError, match="was not awaited"):
+            await tx.commit()
+        gate.set()
+        with pytest.raises(UsageError, match="is aborted"):
+            await enlisting
+        assert pair.stores["b"].branches == {tx.gtid: "rolled back"}
+
+    pair.loop.run_until_complete(main())
+    pair.close()
 
 
 # ---- concurrency

@@ -6,6 +6,7 @@ A driver is imported only when one of its connections is used, so unused drivers
 import socket
 import weakref
 from collections.abc import Iterable
+from inspect import iscoroutinefunction
 from typing import Any
 
 from quorate.errors import UsageError
@@ -57,6 +58,11 @@ def session_for(outermost: Any) -> Session:
         f"{_name_of(outermost)} is not a connection that can be enlisted; the supported drivers are psycopg 3, "
         "asyncpg, PyMySQL, mysqlclient, aiomysql and asyncmy"
     )
+
+
+def is_asynchronous(session: Session) -> bool:
+    """Return True if the application must await the statements of the session's connection."""
+    return iscoroutinefunction(session.execute) or iscoroutinefunction(getattr(session.connection, "execute", None))
 
 
 def _name_of(what: Any) -> str:

@@ -8,6 +8,7 @@ explains why lists of children and sequential and ephemeral znodes are not suppo
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.common.awaiting import Calls, must_await
 from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
@@ -142,16 +143,25 @@ class Znodes(_Writes):
 
 
 class AsyncZnodes(_Writes):
-    """The znodes of an asyncio transaction (``tx.znodes``). See ``Znodes``."""
+    """The znodes of an asyncio transaction (``tx.znodes``). See ``Znodes``.
 
-    def __init__(self, ensemble: Ensemble, executor: aio.AsyncExecutor) -> None:
+    Args:
+        ensemble: The ensemble that holds the decision log.
+        executor: The coordinator's executor.
+        calls: The transaction's calls that must be awaited.
+    """
+
+    def __init__(self, ensemble: Ensemble, executor: aio.AsyncExecutor, calls: Calls) -> None:
         super().__init__(ensemble)
+        self._calls = calls
         self._executor = executor
 
+    @must_await("tx.znodes")
     async def get(self, path: str) -> bytes | None:
         """Return a znode's data, or None if it does not exist. See ``Znodes.get``."""
         return await self._executor.run(read(self._ensemble, self.write_set, path))
 
+    @must_await("tx.znodes")
     async def exists(self, path: str) -> bool:
         """Return True if the znode exists. See ``Znodes.exists``."""
         return await self._executor.run(_exists(self._ensemble, self.write_set, path))

@@ -33,7 +33,6 @@ from quorate.transactions.sqlalchemy.scope import (
     ConnectionScope,
     Enlistment,
     TransactionScope,
-    check_kind,
     enlistment_of,
 )
 
@@ -282,7 +281,7 @@ def bind(coordinator: CoordinatorApi, engine: Any, participant: Any = None, *, t
         UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
     """
     blocking: Engine = getattr(engine, "sync_engine", engine)
-    check_kind(coordinator, blocking.dialect)
+    coordinator.engine.check_kind("engine", blocking.dialect.is_async)
     chosen = _participant(coordinator, blocking, participant)
     dialect = install(blocking)
     known = dialect.quorate

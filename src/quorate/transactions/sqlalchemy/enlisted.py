@@ -26,7 +26,7 @@ from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, Not
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.sqlalchemy.listeners import join, watch_connects
 from quorate.transactions.sqlalchemy.reads import end_reads
-from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, check_kind, enlistment_of
+from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, enlistment_of
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -39,6 +39,7 @@ class EnlistedResources:
 
     def __init__(self, transaction: TransactionApi) -> None:
         self._scope = JoinedScope(transaction.coordinator, transaction)
+        self._check_kind = transaction.coordinator.engine.check_kind
         self._sessions: list[tuple[Session, bool]] = []
         self._connections: list[tuple[Connection, Any]] = []
         """The connections, each with the function that returns it to its pool, or None."""
@@ -48,19 +49,17 @@ class EnlistedResources:
         self._scope.transaction._txn.check_active()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
             created = what()
-            self._session(getattr(created, "sync_session", created), resource, not hasattr(what, "registry"))
+            self._session(created, resource, not hasattr(what, "registry"))
             return created
-        if isinstance(what, Session):
+        if _is(what, "Session", "AsyncSession"):
             self._session(what, resource, False)
-        elif _is(what, "AsyncSession"):
-            self._session(what.sync_session, resource, False)
         elif isinstance(what, Engine):
-            check_kind(self._scope.coordinator, what.dialect)
+            self._check_kind("engine", what.dialect.is_async)
             connection: Connection = self._scope.connect(type(what).connect, what)
             self._connection(connection, resource, connection.close)
             return connection
         elif _is(what, "AsyncEngine"):
-            check_kind(self._scope.coordinator, what.dialect)
+            self._check_kind("engine", what.dialect.is_async)
             opened: Any = self._scope.connect(lambda engine: await_only(engine.connect().start()), what)
             self._connection(opened.sync_connection, resource, lambda: await_only(opened.close()))
             return opened
@@ -76,7 +75,9 @@ class EnlistedResources:
             )
         return what
 
-    def _session(self, session: Session, resource: Any, close: bool) -> None:
+    def _session(self, what: Any, resource: Any, close: bool) -> None:
+        session: Session = getattr(what, "sync_session", what)
+        self._check_kind("session", session is not what)
         known = session.info.get(KEY)
         if known is not None and known[0] is self._scope:
             return
@@ -98,7 +99,7 @@ class EnlistedResources:
         if enlistment is not None and enlistment.scope is self._scope:
             return
         try:
-            check_kind(self._scope.coordinator, connection.dialect)
+            self._check_kind("engine", connection.dialect.is_async)
             if connection.in_transaction():
                 raise UsageError(
                     "the Connection is in a transaction already; commit or roll back before it is enlisted"

@@ -146,11 +146,12 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
         raise scope.deferred_error
 
 
-def enlist_in(coordinator: CoordinatorApi, session: Any, participant: Any) -> Any:
-    """Enlist Kafka in a Session's transaction, and return the producer. See ``BaseCoordinator.enlist``."""
+def scope_for_events(coordinator: CoordinatorApi, session: Any, participant: Any) -> tuple[TransactionScope, Any]:
+    """Return the scope of a Session's transaction, and the Kafka participant. See ``BaseCoordinator.enlist``."""
     blocking = getattr(session, "sync_session", session)
     if not isinstance(blocking, Session):
         raise UsageError(f"{type(session).__qualname__} is not a Session or an AsyncSession")
+    coordinator.engine.check_kind("session", blocking is not session)
     chosen, _ = coordinator.engine.find(participant, None)
     if chosen is None or not chosen.buffers:
         raise UsageError("only Kafka can be enlisted in a Session's transaction; a database takes part by its engine")
@@ -173,7 +174,7 @@ def enlist_in(coordinator: CoordinatorApi, session: Any, participant: Any) -> An
         if not scope.has_events:
             scope.has_events = True
             weakref.finalize(root, scope.abandon_events)
-    return scope.enlist(chosen)
+    return scope, chosen
 
 
 def join(scope: TransactionScope, connection: Connection, enlistment: Enlistment | None, resource: Any) -> None:

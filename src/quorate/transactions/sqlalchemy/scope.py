@@ -15,7 +15,6 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
-import sqlalchemy
 from sqlalchemy import exc
 from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
@@ -228,9 +227,9 @@ class TransactionScope:
                 "the connection ran a statement before its Session enlisted it, so it is in a transaction of its own; "
                 "let no listener of after_begin come before Quorate's"
             )
-        check_kind(self.coordinator, connection.dialect)
         enlistment.scope = self
         try:
+            self.coordinator.engine.check_kind("engine", connection.dialect.is_async)
             self.check()
             enlistment.begin(resource)
         except BaseException as error:
@@ -383,13 +382,3 @@ class JoinedScope(TransactionScope):
         self.transaction._txn.parts.remove(part)
         self.wait(self.coordinator.executor.run(abort([part])))
         _let_go(part)
-
-
-def check_kind(coordinator: CoordinatorApi, dialect: sqlalchemy.Dialect) -> None:
-    """Raise UsageError unless the coordinator and the dialect are both asynchronous or both blocking."""
-    if dialect.is_async != coordinator.engine.asynchronous:
-        raise UsageError(
-            "an asynchronous engine needs quorate.transactions.Coordinator, and this one is quorate.transactions.sync's"
-            if dialect.is_async
-            else "a blocking engine needs quorate.transactions.sync.Coordinator, but this one is for asyncio"
-        )
