@@ -9,28 +9,41 @@ Example::
         session = await tx.enlist(sessions)
         ...
 
+For ``def`` path operations, use the ``Coordinator`` and ``Transaction`` of ``quorate.transactions.sync``.
+
 By default, FastAPI runs the code after a dependency's ``yield`` when the response has been sent. A commit there would
 be too late to fail the request. This module needs FastAPI 0.121 or later.
 """
 
+import asyncio
+import inspect
 import logging
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 from quorate.common.extras import importing
-from quorate.transactions.aio import Coordinator, Transaction
+from quorate.errors import UsageError
+from quorate.transactions import aio, sync
 from quorate.transactions.drivers.session import BROKEN
 from quorate.transactions.engine import ABORTED, IN_DOUBT
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
-from quorate.transactions.participants.database import DatabaseParticipant
 
 with importing("fastapi", "quorate.transactions.fastapi"):
+    from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
+    from anyio.lowlevel import RunVar
     from fastapi import Depends, HTTPException
+    from fastapi.requests import HTTPConnection
 
 log = logging.getLogger("quorate.transactions")
 
+_admission: RunVar[CapacityLimiter] = RunVar("quorate.admission")
+"""The limit on the event loop's requests that have a blocking transaction."""
+_ADMITTED = "quorate.admitted"
+"""The key in a request's ASGI scope that shows that it counts towards that limit."""
 
-def transactional(coordinator: Coordinator, timeout: float | None = None) -> Any:
+
+def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: float | None = None) -> Any:
     """Return a dependency that gives a request its ``Transaction``.
 
     The transaction commits when the path operation has returned, and is rolled back if that raises an exception. If it
@@ -38,41 +51,120 @@ def transactional(coordinator: Coordinator, timeout: float | None = None) -> Any
     unknown, the client gets 500. The reason is only logged, because it names servers.
 
     Args:
-        coordinator: The coordinator.
-        timeout: The time limit in seconds, or None for the coordinator's.
+        coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. A
+            request to the other kind raises ``UsageError``.
+        timeout: The time limit in seconds, or None for the coordinator's. With the blocking coordinator, a request may
+            first wait as long for one of FastAPI's threads.
     """
 
-    async def transaction() -> AsyncIterator[Transaction]:
-        tx = coordinator.transaction(timeout)
-        returned = disconnected = False
-        try:
-            async with tx:
-                try:
+    async def transaction(request: HTTPConnection) -> AsyncIterator[Any]:
+        _check_kind(request.scope["endpoint"], coordinator.engine.asynchronous)
+        if isinstance(coordinator, aio.Coordinator):
+            async_tx = coordinator.transaction(timeout)
+            async with _responding(async_tx, async_tx):
+                yield async_tx
+        else:
+            async with _admitted(request, timeout or coordinator.engine.timeout):
+                tx = coordinator.transaction(timeout)
+                async with _responding(tx, _ending_in_a_thread(tx)):
                     yield tx
-                except Exception as error:
-                    disconnected = not isinstance(error, HTTPException) and _has_lost_a_connection(tx)
-                    raise
-                returned = True
-        except Exception as error:
-            if returned and isinstance(error, NotYetAppliedError):
-                # The transaction is committed, and recovery finishes it.
-                return
-            if tx.state == IN_DOUBT and isinstance(error, InDoubtError):
-                raise HTTPException(500, f"the outcome of transaction {tx.gtid} is unknown") from error
-            if tx.state == ABORTED and (disconnected or isinstance(error, (AbortedError, ParticipantError))):
-                log.warning("the request gets 503: %s", error, extra={"gtid": tx.gtid})
-                detail = f"transaction {tx.gtid} was aborted; repeat the request"
-                raise HTTPException(503, detail, {"Retry-After": "1"}) from error
-            raise
 
     return Depends(transaction, scope="function")
 
 
-def _has_lost_a_connection(tx: Transaction) -> bool:
-    """Return True if a branch's connection is broken. Each driver reports that with exceptions of its own."""
-    for part in tx._txn.parts:
-        if isinstance(part.participant, DatabaseParticipant):
-            session = part.participant.session_of(part.branch)
-            if session is None or session.state() == BROKEN:
-                return True
-    return False
+def _check_kind(endpoint: Any, asynchronous: bool) -> None:
+    """Raise UsageError unless the path operation matches the coordinator.
+
+    A ``def`` function would drop the coroutines of an asynchronous session. An ``async def`` function would block the
+    event loop while it waits for a lock, whose holder needs that loop to commit.
+    """
+    layers = (endpoint, inspect.unwrap(getattr(endpoint, "func", endpoint)), type(endpoint).__call__)
+    if asynchronous != any(inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one) for one in layers):
+        kind, module = ("a def", ".sync") if asynchronous else ("an async def", "")
+        raise UsageError(
+            f"the path operation {getattr(endpoint, '__qualname__', endpoint)} is {kind} function, so transactional "
+            f"needs a quorate.transactions{module}.Coordinator"
+        )
+
+
+@asynccontextmanager
+async def _responding(tx: aio.Transaction | sync.Transaction, block: Any) -> AsyncIterator[None]:
+    """Run the ``block`` that ends the transaction, and turn its outcome into the response's status."""
+    returned = disconnected = False
+    try:
+        async with block:
+            try:
+                yield
+            except Exception as error:
+                # Each driver reports a broken connection with exceptions of its own.
+                disconnected = not isinstance(error, HTTPException) and any(
+                    session is None or session.state() == BROKEN for session in tx._txn.sessions()
+                )
+                raise
+            returned = True
+    except Exception as error:
+        if returned and isinstance(error, NotYetAppliedError):
+            # The transaction is committed, and recovery finishes it.
+            return
+        if tx.state == IN_DOUBT and isinstance(error, InDoubtError):
+            raise HTTPException(500, f"the outcome of transaction {tx.gtid} is unknown") from error
+        if tx.state == ABORTED and (disconnected or isinstance(error, (AbortedError, ParticipantError))):
+            log.warning("the request gets 503: %s", error, extra={"gtid": tx.gtid})
+            raise _unavailable(f"transaction {tx.gtid} was aborted") from error
+        raise
+
+
+def _unavailable(why: str) -> HTTPException:
+    return HTTPException(503, f"{why}; repeat the request", {"Retry-After": "1"})
+
+
+@asynccontextmanager
+async def _admitted(request: HTTPConnection, seconds: float) -> AsyncIterator[None]:
+    """Wait until fewer requests have a transaction than FastAPI has threads.
+
+    FastAPI takes a thread anew for each dependency, for the path operation and for the validation of the response.
+    Without this limit, requests that wait for a lock or a connection can occupy all threads, while its holder waits for
+    a thread.
+    """
+    if _ADMITTED in request.scope:
+        yield
+        return
+    limiter = _admission.get(None) or CapacityLimiter(1)
+    _admission.set(limiter)
+    limiter.total_tokens = to_thread.current_default_thread_limiter().total_tokens
+    with move_on_after(seconds) as waiting:
+        await limiter.acquire()
+    if waiting.cancelled_caught:
+        log.warning("the request gets 503: all %s threads had transactions for %g s", limiter.total_tokens, seconds)
+        raise _unavailable("too many transactions are open")
+    request.scope[_ADMITTED] = True
+    try:
+        yield
+    finally:
+        del request.scope[_ADMITTED]
+        limiter.release()
+
+
+@asynccontextmanager
+async def _ending_in_a_thread(tx: sync.Transaction) -> AsyncIterator[None]:
+    """Do the same as ``with tx``, but commit or roll back in a thread. The span stays in the request's context."""
+    tx.__enter__()
+    failure: BaseException | None = None
+    try:
+        yield
+    except BaseException as error:
+        failure = error
+        # A cancellation does not stop the thread of the path operation.
+        tx._txn.abandoned = not isinstance(error, Exception)
+        raise
+    finally:
+        # The thread has a limiter of its own, because all of FastAPI's threads may be waiting for this commit.
+        ending = asyncio.create_task(to_thread.run_sync(tx._end, failure, limiter=CapacityLimiter(1)))
+        with CancelScope(shield=True):
+            try:
+                await asyncio.shield(ending)
+            finally:
+                if not ending.done():
+                    # The request is cancelled, but other dependencies must not close a session that the thread uses.
+                    await asyncio.gather(asyncio.shield(ending), return_exceptions=True)
+                tx._txn.leave()
