@@ -25,4 +25,4 @@ def test_nested_transaction_decision() -> None:
 def test_nested_registry_znode() -> None:
     assert bridge._fields(NESTED) is None
     with pytest.raises(records.InvalidRecordError):
-        records._loaded(NESTED, records.Instance, ())
+        records.unpack_instance(NESTED)

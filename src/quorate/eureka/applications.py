@@ -131,11 +131,6 @@ class Applications:
         """Return the instance with this Eureka ID, or None. ``app`` is in upper case."""
         return next((instance for instance in self._with_id(id) if app_name(instance.service) == app), None)
 
-    def duplicates(self, instance: Instance) -> list[Instance]:
-        """Return the records with this Eureka instance's application and ID, on any node."""
-        found = self._catalog.with_id(instance.id)
-        return [one for one in found if one.source == SOURCE and app_name(one.service) == app_name(instance.service)]
-
     def services(self, app: str) -> list[str]:
         """Return the services of an application. Their names differ only in case."""
         return list(self._names.get(app, ()))
@@ -287,9 +282,6 @@ class Applications:
         encoded = self._encoded[key] if after is None else None
         self._write(key, after)
         self._changes.pop(key, None)
-        if after is None and own and self.duplicates(instance):
-            # For clients, the instance is still there.
-            return
         self._changes[key] = _Change(
             self._env.now() + DELTA_RETENTION, self._env.wall_ms(), encoded or self._encoded[key], action
         )

@@ -5,17 +5,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.common.callbacks import recursive
 from quorate.common.environment import Environment
 from quorate.eureka.applications import Applications
 from quorate.eureka.edits import delete_status_override, heard_from, metadata_update, registration, status_update
 from quorate.eureka.instance_info import dirty_timestamp
 from quorate.eureka.registrations import parse_instance
 from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.registry.registry import OUTCOME_UNKNOWN, Edit, Registry, Transaction
+from quorate.registry.registry import OUTCOME_UNKNOWN, Done, Edit, Registry, Transaction
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
-from quorate.registry.state.records import PASSING, Instance, is_imported
+from quorate.registry.state.records import PASSING, Instance, Key
 
 log = logging.getLogger(__name__)
 
@@ -67,30 +66,19 @@ class Leases:
             known = (name for name in names if self._registry.catalog.instance(new.key._replace(service=name)))
             new = new._replace(service=next(known, new.service))
 
-        @recursive
-        def written(resume: Callable[[str], None], error: str) -> None:
-            # Two members may have registered the ID on different nodes at once. All keep the same, newest record.
-            found = sorted(self._applications.duplicates(new), key=lambda one: (dirty_timestamp(one), one.created))
-            if error or len(found) < 2:
-                callback(_outcome(error) if error else LeaseResult(NO_CONTENT))
-            else:
-                self._registry.deregister(found[0].key, lambda error: resume("" if error == ABSENT else error))
-
-        edit = registration(new, self._registry.member, now, replicated)
-
         def plan(transaction: Transaction) -> None:
-            elsewhere = old is not None and old.id == new.id and old.node != new.node and not is_imported(old)
-            before = transaction.instance(old.key) if old is not None and elsewhere else None
+            before = transaction.with_id(new.key, SOURCE)
+            # An ID is one instance, so its record moves when its address changes.
+            moved = new if before is None else new._replace(service=before.service)
+            edit = registration(moved, self._registry.member, now, replicated)
             if before is None:
                 after = self._registry.edit(transaction, new.key, edit)
             elif (after := edit(before)) is not before:
-                # An ID is one instance, so its record moves when its address changes.
-                transaction.set(before.key, None)
-                transaction.set(new.key, after)
+                transaction.set(moved.key, after)
             # A repeated registration renews the lease, even if nothing else is written.
-            transaction.renew((after or new).key, lease_id(new.id))
+            transaction.renew(after or new, lease_id(new.id))
 
-        self._registry.transact(plan, written)
+        self._registry.transact(plan, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
 
     def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
         """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""
@@ -120,11 +108,7 @@ class Leases:
 
     def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
         """Cancel a lease and remove its instance."""
-        instance = self._applications.find(app, id)
-        if instance is None:
-            callback(LeaseResult(NOT_FOUND))
-        else:
-            self._registry.deregister(instance.key, lambda error: callback(_outcome(error)))
+        self._write(app, id, self._registry.deregister, callback)
 
     def override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
         """Override the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
@@ -139,11 +123,21 @@ class Leases:
         self._edit(app, id, metadata_update(added), callback)
 
     def _edit(self, app: str, id: str, edit: Edit, callback: LeaseCallback) -> None:
+        self._write(app, id, lambda key, done: self._registry.change(key, edit, done), callback)
+
+    def _write(self, app: str, id: str, write: Callable[[Key, Done], None], callback: LeaseCallback) -> None:
+        def done(error: str) -> None:
+            if error == ABSENT:
+                # The instance may have moved to another node.
+                self._write(app, id, write, callback)
+            else:
+                callback(_outcome(error))
+
         instance = self._applications.find(app, id)
         if instance is None:
             callback(LeaseResult(NOT_FOUND))
         else:
-            self._registry.change(instance.key, edit, lambda error: callback(_outcome(error)))
+            write(instance.key, done)
 
 
 def _outcome(error: str) -> LeaseResult:

@@ -74,8 +74,6 @@ class Peers:
         if instance is None or not self._registry.barrier.passed or not self._is_ours(instance):
             return
         actions = [_REGISTER]
-        if after is None and instance.source == SOURCE and self._applications.duplicates(instance):
-            return
         if after is None:
             actions = [_CANCEL]
         elif before is not None and before.override != after.override:

@@ -15,8 +15,19 @@ from quorate.kv.server.service import KvService
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.monitor import HealthMonitor, expires
+from quorate.registry.state.hosts import unless_implied
 from quorate.registry.state.members import Members, Reachable
-from quorate.registry.state.records import CRITICAL, Check, Instance, Key, Node, is_imported, node_key
+from quorate.registry.state.records import (
+    CRITICAL,
+    Check,
+    Instance,
+    Key,
+    Node,
+    Record,
+    is_imported,
+    node_key,
+    without_check,
+)
 from quorate.registry.state.replica import UNAVAILABLE, CatalogReplica, Done
 from quorate.registry.state.transaction import EditRejectedError, Transaction
 
@@ -53,6 +64,7 @@ class Registry:
 
     Attributes:
         transact: Commits any transaction; see ``CatalogReplica.commit``.
+        begin: Returns a transaction that is only used for its reads.
         remove_imported: Removes the instance of a Curator client. The bridge sets it, and deletes the znodes too.
     """
 
@@ -77,6 +89,7 @@ class Registry:
         replica = CatalogReplica(env, service, forwarder)
         self.catalog = replica.catalog
         self.transact = replica.commit
+        self.begin = replica.begin
         self.reload_listeners = replica.reload_listeners
         self.remove_imported: Callable[[Key, Done], None] | None = None
         self.members = Members(replica, member, reachable)
@@ -146,16 +159,23 @@ class Registry:
         """
 
         def edit(before: Instance | None) -> Instance:
-            known = {check.id: check for check in before.checks} if before is not None else {}
-            checks = [_with_status(check, known.pop(check.id, None)) for check in instance.checks]
+            known = {check.id.lower(): check for check in before.checks} if before is not None else {}
+            checks = [_with_status(check, known.pop(check.id.lower(), None)) for check in instance.checks]
             for check in filter(expires, checks):
-                transaction.renew(instance.key, check.id)
+                transaction.renew(instance, check.id)
             after = instance._replace(checks=(*checks, *(known.values() if keep_checks else ())), owner=self.member)
             if before is None:
                 return after
             return after._replace(owner=before.owner, override=before.override, reason=before.reason)
 
         self.edit(transaction, instance.key, edit)
+
+    def remove(self, transaction: Transaction, record: Record, check: str = "") -> None:
+        """Remove a record's check, or else an instance, in a transaction. Raises EditRejectedError."""
+        if isinstance(record, Node):
+            transaction.set(record.key, unless_implied(without_check(record, check)))
+        else:
+            self.edit(transaction, record.key, lambda one: without_check(one, check) if one and check else None)
 
     def deregister(self, key: Key, done: Done) -> None:
         """Remove an instance. ``done`` receives ``UNKNOWN`` if it does not exist."""
@@ -202,9 +222,9 @@ class Registry:
         late = self._defer(key, check, status, output)
 
         def plan(transaction: Transaction) -> None:
-            found = self._report(transaction, key, check, status, None if late else output)
+            record, found = self._report(transaction, key, check, status, None if late else output)
             if expires(found):
-                transaction.renew(key, check)
+                transaction.renew(record, check)
 
         self.transact(plan, done, repeatable=True)
 
@@ -213,8 +233,10 @@ class Registry:
         if not self._defer(key, check, status, output) and found and (found.status, found.output) != (status, output):
             self.transact(lambda transaction: self._report(transaction, key, check, status, output), _ignore)
 
-    def _report(self, transaction: Transaction, key: Key, id_: str, status: str, output: str | None) -> Check:
-        """Set a check's status and output, and return it. An output of None keeps the old one."""
+    def _report(
+        self, transaction: Transaction, key: Key, id_: str, status: str, output: str | None
+    ) -> tuple[Record, Check]:
+        """Set a check's status and output, and return its record and the check. An output of None keeps the old one."""
         record = transaction.record(key)
         found = None if record is None else record.check(id_)
         if record is None or found is None:
@@ -222,7 +244,7 @@ class Registry:
         check = found._replace(status=status, output=found.output if output is None else output)
         if check != found:
             transaction.set(key, record.with_check(check))
-        return check
+        return record, check
 
     def _check(self, key: Key, id_: str) -> Check | None:
         record = self.catalog.record(key)

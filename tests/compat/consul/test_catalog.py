@@ -635,6 +635,24 @@ SCRIPTS: dict[str, list[Request]] = {
             "catalog/services?pretty",
         ),
     ],
+    "unique keys": [
+        request
+        for write in (
+            {"Service": {"ID": "web", "Service": "blue"}, "Check": {"Name": "http", "ServiceID": "web"}},
+            {"Service": {"ID": "WEB", "Service": "green"}, "Check": {"Name": "HTTP", "ServiceID": "WEB"}},
+            {"Check": {"Name": "Http"}},
+            {"Service": {"ID": "db", "Service": "db"}, "Check": {"Name": "http", "ServiceID": "db"}},
+        )
+        for request in (
+            put("catalog/register", Node="keys", Address="10.1.1.9", **write),
+            *get("catalog/node-services/keys", "health/node/KEYS"),
+        )
+    ]
+    + [
+        put("catalog/deregister", Node="Keys", CheckID="HTTP"),
+        put("catalog/deregister", Node="Keys", ServiceID="Web"),
+        *get("catalog/node-services/keys", "health/node/keys"),
+    ],
     "events": [
         ("PUT", "event/fire/deploy", "payload"),
         ("PUT", "event/fire/deploy?node=x&service=y&tag=z", ""),

@@ -64,12 +64,12 @@ def test_check_id_requires_permission_for_its_owner(node: str) -> None:
         assert put(node, WEB, "catalog/register", entry) == status
 
 
-def test_node_check_gets_heartbeats_when_a_service_used_its_id_first(node: str) -> None:
+def test_node_check_takes_over_the_id_that_a_service_used_first(node: str) -> None:
     assert put(node, WEB, "agent/service/register", service("web-2", "memory")) == 200
     assert put(node, ALL, "agent/check/register", {"Name": "memory", "TTL": "1h"}) == 200
     assert put(node, ALL, "agent/check/pass/memory") == 200
-    assert put(node, WEB, "agent/check/warn/memory") == 200
-    assert statuses(node, "memory") == {"": "passing", "web-2": "warning"}
+    assert put(node, WEB, "agent/check/warn/memory") == 403
+    assert statuses(node, "memory") == {"": "passing"}
 
 
 def test_token_with_both_permissions_moves_a_check_to_a_service(node: str) -> None:

@@ -291,13 +291,15 @@ def test_eureka_instance_follows_its_address_to_another_node(cluster: Cluster) -
     assert cluster.in_eureka() == {"e1": "OUT_OF_SERVICE"}
 
 
-def test_curator_keeps_the_survivor_of_two_registrations_of_a_eureka_id(cluster: Cluster) -> None:
-    registry = cluster.registries[0]
-    records = [Instance("web", "e1", node_name(host), host, 80, source="eureka") for host in (A, B)]
-    for record in records:
-        cluster.write(registry.register, record)
-    cluster.write(registry.deregister, records[1].key)
-    assert cluster.in_curator() == ["e1"]
+def test_simultaneous_eureka_registrations_never_list_an_id_twice(cluster: Cluster) -> None:
+    catalog, sizes = cluster.registries[0].catalog, list[int]()
+    catalog.listeners.append(lambda *_: sizes.append(len(catalog)))
+    sent = [
+        cluster.start(host, "POST", "/eureka/apps/WEB", eureka_instance(host, dirty), member=dirty)
+        for dirty, host in ((1, A), (2, B))
+    ]
+    cluster.until(lambda: all(sent))
+    assert (max(sizes), cluster.healthy(), cluster.in_curator()) == (1, [B], ["e1"])
 
 
 def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Cluster) -> None:
@@ -317,8 +319,8 @@ def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkey
 
     def register(service: str) -> list[str]:
         for number in range(10):
-            cluster.write(registry.register, Instance(service, f"i{number}", NODE_A, A, 80))
-        return [f"/services/{service}/{NODE_A}:i{number}" for number in range(10)]
+            cluster.write(registry.register, Instance(service, f"{service}{number}", NODE_A, A, 80))
+        return [f"/services/{service}/{NODE_A}:{service}{number}" for number in range(10)]
 
     # This starts the interval.
     register("first")

@@ -93,7 +93,7 @@ def test_a_file_that_is_damaged_at_its_end_changes_nothing(servers: VirtualServe
 
 
 def test_a_file_with_an_invalid_record_changes_nothing(servers: VirtualServers) -> None:
-    record = STAGED_ROW + pack_row(b"service/web w1@n", Row(pack(Instance("web", "w1"))))
+    record = STAGED_ROW + pack_row(b"service w1@n", Row(pack(Instance("web", "w1"))))
 
     def steps() -> Iterator[bytes | None]:
         yield (yield from archive.write(1, lambda: [record], 0))
@@ -153,6 +153,7 @@ def test_another_clusters_agents_neither_displace_live_ones_nor_become_servers(s
         assert not join(new, membership, live)
         new.put("snapshot", file)
         assert not join(new, membership, live)
+        assert [one["Status"] for one in new.get("health/node/a")] == ["passing"]
         assert not membership.servers(), "agents would fail over to the other cluster"
         assert new.get("session/list")
         new.advance(15)
@@ -163,6 +164,6 @@ def test_another_clusters_agents_neither_displace_live_ones_nor_become_servers(s
 def test_many_critical_checks_fit_in_a_restore() -> None:
     with VirtualServers() as servers:
         # Together, their names exceed the size of a command.
-        for number in range(11):
-            servers.put("catalog/register", {**NODE, "Node": f"n{number}", "Check": {"CheckID": "x" * 400_000}})
+        for number in range(22):
+            servers.put("catalog/register", {**NODE, "Node": f"n{number}", "Check": {"CheckID": "x" * 200_000}})
         servers.put("snapshot", save(servers), servers.leader)

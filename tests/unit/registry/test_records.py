@@ -11,10 +11,10 @@ from quorate.registry.state.records import (
     InvalidRecordError,
     Node,
     check_from_fields,
-    instance_name,
+    decode_name,
+    encode_name,
     is_imported,
     pack,
-    split_instance_name,
     to_fields,
     unpack_instance,
     unpack_node,
@@ -68,12 +68,11 @@ def test_invalid_record_is_rejected(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("id", ["w1", "host:web:80", "a/b", ".", "..", "ä@n", "%2F"])
-@pytest.mark.parametrize("node", ["n1", "a@b"])
-def test_znode_name_round_trip(id: str, node: str) -> None:
-    name = instance_name(id, node)
-    assert "/" not in name
+def test_znode_name_round_trip(id: str) -> None:
+    name = encode_name(id)
+    assert not set("/@") & set(name)
     assert name not in (".", "..")
-    assert split_instance_name(name) == (id, node)
+    assert decode_name(name) == id
 
 
 def test_health_is_that_of_the_worst_check() -> None:
@@ -98,8 +97,7 @@ def test_a_check_is_added_replaced_and_removed_by_its_id(record: Instance | Node
 def test_removing_a_missing_check_is_no_change() -> None:
     other = Check("other")
     assert without_check(WEB.with_check(other), other.id) == WEB
-    assert without_check(WEB, other.id) is WEB
-    assert without_check(None, other.id) is None
+    assert without_check(WEB, other.id) == WEB
 
 
 def test_a_tag_or_the_metadata_marks_a_secure_port() -> None:

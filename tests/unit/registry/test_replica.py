@@ -6,9 +6,9 @@ from tests.unit.registry.replica_bench import Bench, setting
 from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.rows import PUT, RENEW, RowOperation
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN
-from quorate.registry.state.records import Instance, Key, Node, pack
+from quorate.registry.state.records import Check, Instance, Key, Node, pack
 from quorate.registry.state.replica import UNAVAILABLE, Plan
-from quorate.registry.state.rows import MEMBERS, Table, record_row
+from quorate.registry.state.rows import MEMBERS, Table, record_parents, record_row
 from quorate.registry.state.transaction import EditRejectedError, Transaction
 
 WEB, DB = Instance("web", "w", "n"), Instance("db", "d", "m")
@@ -202,7 +202,7 @@ def test_a_heartbeat_reaches_the_listeners_and_changes_no_record() -> None:
     bench.store(WEB)
     bench.commit(increment("a"))
     changes = bench.catalog.changes
-    assert bench.commit(lambda transaction: transaction.renew(WEB.key, "ttl")) == ""
+    assert bench.commit(lambda transaction: transaction.renew(WEB, "ttl")) == ""
     bench.append([RowOperation(RENEW, COUNTERS.row("a"), data=b"ttl")])
     bench.replicate()
     assert (renewed, bench.catalog.changes) == ([(WEB.key, "ttl")], changes)
@@ -216,7 +216,7 @@ def test_a_new_replica_starts_with_the_stores_rows() -> None:
 
 def test_an_invalid_row_does_not_keep_the_others_from_the_catalog() -> None:
     bench = Bench()
-    bench.append([RowOperation(PUT, record_row(key), data=pack(DB)) for key in (WEB.key, DB.key)])
+    bench.append([RowOperation(PUT, record_row(one), 0, pack(DB), record_parents(one)) for one in (WEB, DB)])
     bench.replicate()
     assert list(bench.catalog.all()) == [DB.key]
 
@@ -230,6 +230,10 @@ def test_an_invalid_row_does_not_keep_the_others_from_the_catalog() -> None:
         lambda transaction: transaction.put(MEMBERS, "n", {"Address": "n:1"}),
         setting(Node("n", address="10.0.0.1")),
         setting(WEB._replace(port=80)),
+        setting(WEB._replace(checks=(Check("c"),))),
+        setting(WEB._replace(service="db")),
+        setting(DB._replace(service="web")),
+        lambda transaction: transaction.set(Node("m").key, None),
     ],
 )
 def test_a_snapshot_gives_the_same_catalog_and_indexes_as_the_log(last: Plan) -> None:

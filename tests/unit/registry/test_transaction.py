@@ -7,7 +7,19 @@ import pytest
 from tests.unit.registry.replica_bench import Bench, setting
 
 from quorate.kv.protocol.rows import lease_row
-from quorate.registry.state.records import CRITICAL, PASSING, WARNING, Check, Instance, Node, node_key
+from quorate.registry.state.records import (
+    CRITICAL,
+    CURATOR,
+    EUREKA,
+    OUT_OF_SERVICE,
+    OUTPUT_MAX,
+    PASSING,
+    WARNING,
+    Check,
+    Instance,
+    Node,
+    node_key,
+)
 from quorate.registry.state.replica import Plan
 from quorate.registry.state.rows import Table
 from quorate.registry.state.transaction import RECORD_MAX, Transaction
@@ -64,8 +76,15 @@ def test_reads_see_the_transactions_earlier_writes(bench: Bench) -> None:
         (lambda one: one.has_session(LEASE), remove_web),
         (lambda one: one.get(NAMED, "k"), lambda one: one.put(NAMED, "k", {"Name": "a"})),
         (lambda one: one.find(NAMED, "a"), lambda one: one.put(NAMED, "k", {"Name": "a"})),
-        (lambda one: one.expect_no_renewal(WEB.key, "c"), lambda one: one.renew(WEB.key, "c")),
-        (lambda one: one.set(NODE.key, None), setting(WEB._replace(port=2))),
+        (lambda one: one.expect_no_renewal(WEB, "c"), lambda one: one.renew(WEB, "c")),
+        (lambda one: one.instance(WEB.key), setting(WEB.with_check(CHECK._replace(status=WARNING)))),
+        (setting(Instance("blue", "x", "n")), setting(Instance("green", "X", "n"))),
+        (setting(Instance("app", "x", "n", source=EUREKA)), setting(Instance("APP", "x", "m", source=EUREKA))),
+        (setting(Instance("app", "x", "n")), setting(Instance("app", "x", "n", source=CURATOR))),
+        (setting(NODE.with_check(Check("new"))), setting(WEB.with_check(Check("NEW")))),
+        (lambda one: one.holder("n", "new"), setting(WEB.with_check(Check("new")))),
+        (setting(Node("x")), setting(Node("X"))),
+        (setting(Node("x", "id")), setting(Node("y", "id"))),
     ],
 )
 def test_a_transaction_is_not_applied_if_something_that_it_read_has_changed(
@@ -97,7 +116,7 @@ def test_a_record_that_is_too_large_is_rejected(bench: Bench) -> None:
     ("plan", "survives"),
     [
         (setting(WEB.with_check(CHECK._replace(status=WARNING))), True),
-        (lambda one: one.rename(WEB.key, "renamed"), True),
+        (lambda one: one.rename(WEB.key._replace(service="renamed")), True),
         (both(setting(NODE.with_check(CHECK)), remove_web), True),
         (setting(WEB.with_check(CHECK._replace(status=CRITICAL))), False),
         (setting(WEB._replace(checks=())), False),
@@ -125,12 +144,12 @@ def test_deregistering_a_node_removes_instances_that_the_member_has_not_seen(ben
 
 
 def test_a_node_that_loses_its_record_keeps_its_instances_and_they_count_as_changed(bench: Bench) -> None:
-    removed, kept = (WEB._replace(id=id_, checks=()) for id_ in ("removed", "kept"))
-    bench.store(removed, kept)
-    bench.commit(lambda transaction: transaction.set(removed.key, None))
-    assert [one.modified < bench.revision for one in bench.catalog.on_node("n")] == [True, True]
-    bench.commit(both(remove_node, remove_web))
-    assert [(one.id, one.modified) for one in bench.catalog.on_node("n")] == [("kept", bench.revision)]
+    bench.elsewhere(setting(Instance("unseen", "u", "n")))
+    bench.commit(remove_node)
+    indexes = [
+        (bench.catalog.index_of(one), bench.committed.index(f"service/{one}".encode())) for one in ("web", "unseen")
+    ]
+    assert indexes == [(bench.revision, bench.revision)] * 2
 
 
 def test_removing_a_nodes_record_does_not_revive_an_instance(bench: Bench) -> None:
@@ -144,10 +163,18 @@ def test_removing_a_nodes_record_does_not_revive_an_instance(bench: Bench) -> No
 
 def test_the_rows_have_the_documented_names_and_parents(bench: Bench) -> None:
     bench.commit(lambda transaction: transaction.put(NAMED, "..", {"Name": "a.b"}))
+    eureka = Instance("app", "E", "X", checks=(Check("lease:E"),), source=EUREKA)
+    bench.store(Node("X", "ID"), eureka, Instance("app", "C", "X", source=CURATOR))
     assert {name: row.parents for name, row in bench.committed.rows.items()} == {
         b"nodes n": (),
-        b"service/web w@n": (b"on n",),
-        b"service/db d@m": (b"on m",),
+        b"service w@n": (b"service/web", b"on n"),
+        b"checks c@n": (b"service w@n",),
+        b"service d@m": (b"service/db", b"on m"),
+        b"nodes x": (),
+        b"nodes.unique id": (b"nodes x",),
+        b"service eureka/APP/E": (b"service/app", b"on x"),
+        b"checks eureka/APP/lease%3AE": (b"service eureka/APP/E",),
+        b"service curator/app/C": (b"service/app", b"on x"),
         b"leases 7": (b"on n", b"healthy c@n"),
         b"named %2E%2E": (),
         b"named.unique a.b": (b"named %2E%2E",),
@@ -155,12 +182,42 @@ def test_the_rows_have_the_documented_names_and_parents(bench: Bench) -> None:
 
 
 def test_a_renamed_instance_keeps_its_checks_and_overwrites_no_other(bench: Bench) -> None:
-    bench.commit(lambda transaction: transaction.rename(WEB.key, "renamed"))
+    bench.commit(lambda transaction: transaction.rename(WEB.key._replace(service="renamed")))
     assert [(one.service, one.checks) for one in bench.catalog.with_id("w")] == [("renamed", WEB.checks)]
-    bench.store(WEB._replace(port=1))
-    for service in ("renamed", "other"):
-        assert bench.commit(partial(Transaction.rename, key=WEB.key, service=service)) == ""
-    assert [(one.service, one.port) for one in bench.catalog.with_id("w")] == [("renamed", 0)]
+    bench.store(WEB._replace(port=1, checks=(), source=EUREKA))
+    assert bench.commit(partial(Transaction.rename, key=WEB.key)) == ""
+    assert [(one.service, one.port) for one in bench.catalog.with_id("w")] == [("web", 1)]
+
+
+def test_a_record_takes_over_its_ids(bench: Bench) -> None:
+    bench.store(Instance("db", "D", "m"), Node("n", "id", checks=(Check("C"),)))
+    assert [(one.id, one.checks) for one in bench.catalog.all().values()] == [("w", ()), ("D", ())]
+    bench.store(Node("renamed", "id"))
+    assert sorted(bench.catalog.nodes()) == ["m", "renamed"]
+    bench.store(Node("RENAMED"))
+    assert (sorted(bench.catalog.nodes()), begin(bench).node_with_id("id")) == (["RENAMED", "m"], None)
+
+
+def test_an_instance_keeps_its_checks_when_another_api_takes_it_over(bench: Bench) -> None:
+    seen: list[Instance | None] = []
+    bench.catalog.listeners.append(lambda key, before, after: seen.append(after))
+    bench.store(WEB._replace(source=EUREKA))
+    bench.store(WEB)
+    assert [one and one.checks for one in seen] == [WEB.checks] * 2
+    assert begin(bench).has_session(LEASE)
+
+
+def test_no_size_limit_blocks_a_change_of_status(bench: Bench) -> None:
+    def fullest(make: Callable[[str], Instance]) -> Instance:
+        return next(one for room in range(200) if not bench.commit(setting(one := make("x" * (RECORD_MAX - room)))))
+
+    full = fullest(lambda text: WEB.with_check(CHECK._replace(notes=text)))
+    failed = full.checks[0]._replace(status=CRITICAL, output="y" * RECORD_MAX)
+    bench.store(full.with_check(failed))
+    assert bench.catalog.instances("web")[0].checks == (failed._replace(output="y" * OUTPUT_MAX),)
+    full = fullest(lambda text: DB._replace(tags=(text,)))
+    bench.store(full._replace(override=OUT_OF_SERVICE))
+    bench.store(full.with_check(Check("new", status=CRITICAL)))
 
 
 def test_a_unique_value_follows_its_document(bench: Bench) -> None:

@@ -18,8 +18,8 @@ from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, hea
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
-from quorate.registry.state.hosts import canonical_host, derived_node, host_of_node, node_name
-from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
+from quorate.registry.state.hosts import canonical_host, derived_node, node_name
+from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
 from quorate.registry.state.replica import Plan
 
 _READ_OPTIONS = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
@@ -82,8 +82,6 @@ class CatalogBackend:
         self.server_agents: dict[str, int] = {}
         """The agent port of each node whose agent is a server, alive or failed. ``rpc.membership`` keeps it."""
         self._trusted_proxies = trusted_proxies
-        self._checks: dict[tuple[str, str], dict[Key, None]] = {}
-        """The instances that have a check, by node and check ID."""
         self._names: dict[str, dict[str, None]] = {}
         """Service names by their lower-case form, because Consul ignores case."""
         self._node_names: dict[str, dict[str, None]] = {}
@@ -110,9 +108,6 @@ class CatalogBackend:
                 _index(self._node_ids, node.id, name, present)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        for instance, present in ((before, False), (after, True)):
-            for check in () if instance is None else instance.checks:
-                _index(self._checks, (key.node, check.id), key, present)
         _index(self._names, key.service.lower(), key.service, key.service in self.catalog.services())
 
     # ---- name resolution
@@ -206,26 +201,6 @@ class CatalogBackend:
         The node of an address is in the catalog only while it has a service or a check. Raises HttpError.
         """
         return request.headers.get(NODE_HEADER) or node_name(self.client_host(request))
-
-    def with_check(self, node: str, id_: str) -> list[Instance]:
-        """Return the node's instances that have a check with this ID."""
-        return [one for key in self._checks.get((node, id_), ()) if (one := self.catalog.instance(key)) is not None]
-
-    def node_check_status(self, node: str, id_: str) -> str:
-        """Return the status of a check of the node or of one of its services; empty if there is no such check.
-
-        For a client address's node, which has no agent, ``serfHealth`` counts as passing. The check of a service that
-        is out of service counts as critical.
-        """
-        record = self._member_node(node) if node in self.registry.members.alive else self.catalog.nodes().get(node)
-        if record is not None and (check := record.check(id_)) is not None:
-            return check.status
-        if id_ == SERF_HEALTH and host_of_node(node):
-            return PASSING
-        for instance in self.with_check(node, id_):
-            if (check := instance.check(id_)) is not None:
-                return CRITICAL if instance.override not in ("", UP) else check.status
-        return ""
 
     # ---- reads
 

@@ -12,6 +12,7 @@ from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passt
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
+from quorate.registry.state.hosts import canonical_node
 from quorate.registry.state.records import CRITICAL, SERF_HEALTH, Check, Instance, Key, Node
 
 _BODY = frozenset(
@@ -116,8 +117,9 @@ class RegisterRequest(NamedTuple):
                 )  # fmt: skip
         if after is None:
             return None
-        for check in self.service_checks.get(key.id, ()):
-            after = after.with_check(check)
+        for id_, checks in self.service_checks.items():
+            for check in checks if id_.lower() == key.id.lower() else ():
+                after = after.with_check(check)
         return after if before is None or after != before else before
 
 
@@ -157,7 +159,7 @@ def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     if not address and not skip:
         raise HttpError(500, "Must provide address if SkipNodeUpdate is not set")
     node = Node(
-        name,
+        canonical_node(name),
         parse_node_id(fields.text("ID")),
         address,
         fields.mapping("TaggedAddresses", str),

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog import acl_filter, selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
-from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import JsonObject, catalog_service_json, node_json, service_json
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
 from quorate.consul.catalog.register_request import RegisterRequest, name_conflict, parse_deregister, parse_register
@@ -15,9 +15,8 @@ from quorate.consul.catalog.response_cache import EntryCache
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import UNKNOWN, Done, Transaction
-from quorate.registry.state.hosts import unless_implied
-from quorate.registry.state.records import Instance, Key, node_key, without_check
+from quorate.registry.registry import UNKNOWN, Transaction
+from quorate.registry.state.records import Instance, Key, Record, find_check, is_imported, node_key
 
 
 class CatalogEndpoints:
@@ -163,10 +162,10 @@ class CatalogEndpoints:
         if new.id and (
             holder is None or (not registration.skip_node and (holder.name, holder.id) != (new.name, new.id))
         ):
-            renamed = backend.node_with_id(new.id)
-        if holder is not None and holder.name != new.name and renamed != holder:
+            renamed = transaction.node_with_id(new.id) or backend.node_with_id(new.id)
+        if holder is not None and holder.name != new.name and (renamed is None or renamed.name != holder.name):
             registration = registration.on_node(holder.name)
-        self._check_acls(authorizer, registration)
+        self._check_acls(authorizer, registration, transaction)
         if renamed is not None:
             authorizer.require("node", renamed.name, write=True)
         if not registration.skip_node and (error := name_conflict(new, holder, renamed is not None)):
@@ -183,9 +182,9 @@ class CatalogEndpoints:
                 transaction.set(node_key(name), registration.node_edit(holder._replace(checks=())))
         else:
             transaction.set(node_key(name), registration.node_edit(before))
-        self._write_instances(authorizer, registration, transaction)
+        self._write_instances(registration, transaction)
 
-    def _check_acls(self, authorizer: Authorizer, registration: RegisterRequest) -> None:
+    def _check_acls(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
         """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
         if not authorizer.restricted:
             return
@@ -197,83 +196,58 @@ class CatalogEndpoints:
             raise denied()
         if instance is not None:
             authorizer.require("service", instance.service, write=True)
-        for id_ in (*registration.service_checks, *([] if instance is None else [instance.id])):
-            known = self._instance_on_node(name, id_)
-            if known is not None:
-                authorizer.require("service", known.service, write=True)
-        for checks in registration.service_checks.values():
-            for check in checks:
-                if node is not None and node.check(check.id) is not None:
-                    authorizer.require("node", name, write=True)
-                for holder in self._backend.with_check(name, check.id):
-                    authorizer.require("service", holder.service, write=True)
+        ids = (*registration.service_checks, *([] if instance is None else [instance.id]))
+        checks = [*chain(*registration.service_checks.values())]
+        holders = [transaction.holder(name, check.id) for check in (*checks, *registration.node_checks)]
+        for holder in (*[transaction.service(name, id_) for id_ in ids], *holders):
+            if isinstance(holder, Instance):
+                authorizer.require("service", holder.service, write=True)
+        if node is not None and any(find_check(node, check.id) for check in checks):
+            authorizer.require("node", name, write=True)
 
-    def _instance_on_node(self, node: str, id_: str) -> Instance | None:
-        return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
-
-    def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
-        """Write the service and the checks of other services. Each takes its ID over from another name or service."""
+    def _write_instances(self, registration: RegisterRequest, transaction: Transaction) -> None:
+        """Write the service and the checks of other services."""
         new, node = registration.instance, registration.node.name
         keys: list[Key] = [] if new is None else [new.key]
         for id_ in registration.service_checks:
-            if new is None or new.id != id_:
-                found = self._instance_on_node(node, id_)
+            if new is None or new.id.lower() != id_.lower():
+                found = transaction.service(node, id_)
                 if found is None:
                     raise HttpError(500, f'failed inserting check: Missing service registration on node "{node}"')
                 keys.append(found.key)
-
-        def may_change(one: Instance) -> bool:
-            return (one.node, one.source) == (node, SOURCE) and authorizer.allows("service", one.service, write=True)
-
-        for id_, checks in (("", registration.node_checks), *registration.service_checks.items()):
-            for check in checks:
-                for holder in self._backend.with_check(node, check.id):
-                    if holder.id != id_ and may_change(holder):
-                        transaction.set(holder.key, without_check(transaction.instance(holder.key), check.id))
         if new is not None:
-            for old in self._backend.catalog.with_id(new.id):
-                if old.key != new.key and may_change(old):
-                    transaction.rename(old.key, new.service)
+            transaction.rename(new.key)
         for key in keys:
             self._backend.registry.edit(transaction, key, partial(registration.instance_edit, key))
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
-        node, service, check = parse_deregister(request.body, self._backend.datacenter)
-        node = known.name if (known := self._backend.node(node)) is not None else node
-        registry = self._backend.registry
-        if not request.authorizer.allows("node", node, write=True):
-            holder = self._instance_on_node(node, service) if service else self._holder(node, check) if check else None
-            if service and holder is None:
-                raise HttpError(500, f"Unknown service '{service}'")
-            if holder is None:
-                raise denied()
-            request.authorizer.require("service", holder.service, write=True)
+        name, service, check = parse_deregister(request.body, self._backend.datacenter)
+        node = known.name if (known := self._backend.node(name)) is not None else name
+        registry, authorizer, respond = self._backend.registry, request.authorizer, partial(json_response, True)
 
-        def start(done: Done) -> None:
-            def gone(error: str) -> None:
-                done("" if error == UNKNOWN else error)
+        def find(transaction: Transaction) -> Record | None:
+            found = (
+                transaction.service(node, service) if service else transaction.holder(node, check) if check else None
+            )
+            if not authorizer.allows("node", node, write=True):
+                if service and found is None:
+                    raise HttpError(500, f"Unknown service '{service}'")
+                if not isinstance(found, Instance):
+                    raise denied()
+                authorizer.require("service", found.service, write=True)
+            return found
 
-            if service:
-                found = self._instance_on_node(node, service)
-                if found is None:
-                    gone("")
-                else:
-                    registry.deregister(found.key, gone)
-            elif check:
-                self._remove_check(node, check, gone)
-            else:
-                registry.deregister_node(node, done)
+        def plan(transaction: Transaction) -> None:
+            if (found := find(transaction)) is not None:
+                registry.remove(transaction, found, "" if service else check)
 
-        return self._backend.write(start, lambda: json_response(True))
-
-    def _holder(self, node: str, check: str) -> Instance | None:
-        """Return the instance that has the check, or None if no instance on the node has it."""
-        return next(iter(self._backend.with_check(node, check)), None)
-
-    def _remove_check(self, node: str, check: str, done: Done) -> None:
-        holder = self._holder(node, check)
-        if holder is not None:
-            self._backend.registry.change(holder.key, lambda before: without_check(before, check), done)
-        else:
-            self._backend.registry.change_node(node, lambda before: unless_implied(without_check(before, check)), done)
+        found = find(registry.begin())
+        if not service and not check:
+            return self._backend.write(partial(registry.deregister_node, node), respond)
+        if service and isinstance(found, Instance) and is_imported(found):
+            key = found.key
+            return self._backend.write(
+                lambda done: registry.deregister(key, lambda error: done("" if error == UNKNOWN else error)), respond
+            )
+        return self._backend.transact(plan, respond)

@@ -292,14 +292,14 @@ def _plan(name: str, epoch: str, writes: list[_Write], transaction: Transaction)
         raise EditRejectedError(_OLD_EPOCH)
     for item, record, keep_tags in writes:
         if isinstance(record, Node) or not item[0]:
-            node = _with_item(node, item, record)
+            # A service of this batch may have taken one of the node's checks.
+            transaction.set(node.key, _with_item(transaction.node(name) or node, item, record))
             continue
         key = Key(*item, name)
         before = transaction.instance(key)
         after = record._replace(tags=before.tags) if keep_tags and record and before else record
         if before is None or AGENT not in before.extra or for_catalog(before, name) != after:
             transaction.set(key, after)
-    transaction.set(node.key, node)
 
 
 def _with_item(node: Node, item: Item, record: Record | None) -> Node:

@@ -38,7 +38,8 @@ from quorate.kv.protocol.items import StoredLease
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction
-from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, node_key
+from quorate.registry.state.hosts import host_of_node
+from quorate.registry.state.records import CRITICAL, SERF_HEALTH, find_check
 
 log = logging.getLogger(__name__)
 
@@ -106,14 +107,14 @@ class SessionEndpoints:
             stored = transaction.node(name)
             has_serf = stored is not None and stored.check(SERF_HEALTH) is not None
             # Such a node only stands for an address or a member, so nothing detects that its host has died.
-            agentless = not has_serf and (found is None or catalog.node_check_status(name, SERF_HEALTH) == PASSING)
+            agentless = not has_serf and (found is None or bool(found.check(SERF_HEALTH) or host_of_node(name)))
             # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
             joining = forwarded and node == caller and agentless
             if joining or (found is None and (forwarded or not (node == caller or is_member))):
                 raise HttpError(500, _MISSING_NODE)
             bound = [check for check in checks if check != SERF_HEALTH or not agentless]
             for check in bound:
-                _require_healthy(transaction, catalog, name, check)
+                _require_healthy(transaction, name, check)
             if agentless:
                 self._warn_unless_expiring(name, ttl, checks)
             transaction.bind_session(lease, name, bound)
@@ -285,15 +286,14 @@ def _grant_body(id_: str, lease: int, meta: Mapping[str, Any], ttl: int) -> byte
     return commands.grant_lease_body(lease, ttl_ms, BEHAVIORS[meta["Behavior"]], delay_ms, encoded)
 
 
-def _require_healthy(transaction: Transaction, catalog: CatalogBackend, node: str, id_: str) -> None:
+def _require_healthy(transaction: Transaction, node: str, id_: str) -> None:
     """Raise HttpError unless the node or one of its services has the check, and it is not critical."""
-    for key in (node_key(node), *[instance.key for instance in catalog.with_check(node, id_)]):
-        holder = transaction.record(key)
-        if holder is not None and (check := holder.check(id_)) is not None:
-            if check.status == CRITICAL:
-                raise HttpError(500, f"Check '{id_}' is in critical state")
-            return
-    raise _missing_check(id_)
+    holder = transaction.holder(node, id_)
+    check = None if holder is None else find_check(holder, id_)
+    if check is None:
+        raise _missing_check(id_)
+    if check.status == CRITICAL:
+        raise HttpError(500, f"Check '{id_}' is in critical state")
 
 
 def _missing_check(id_: str) -> HttpError:

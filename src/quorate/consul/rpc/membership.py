@@ -148,7 +148,8 @@ class Membership:
                 continue
             if other.name.lower() == member.name.lower():
                 return f"node name conflict: {member.name!r} is in use by the live agent at {other.address}"
-            if other.id == member.id and other.address != member.address:
+            # A renamed agent replaces its old node, and proves with its secret that this is its own.
+            if other.id == member.id and (other.address != member.address or not has_secret(node, secret)):
                 return f"Member '{member.name}' has conflicting node ID '{member.id}' with member '{other.name}'"
         return ""
 
@@ -176,7 +177,7 @@ class Membership:
             if node.check(SERF_HEALTH) != _SERF:
                 node = node.with_check(_SERF)
             transaction.set(node.key, node)
-            transaction.renew(node.key, SERF_HEALTH)
+            transaction.renew(node, SERF_HEALTH)
 
         def commit(current: bool) -> None:
             if current:
@@ -240,7 +241,7 @@ class Membership:
         self._registry.transact(plan, done)
 
     def _reap(self) -> None:
-        """On the leader, remove the failed nodes whose agent has been renamed, or has been failed for too long."""
+        """On the leader, remove the failed nodes whose ID a live agent has, or that have been failed for too long."""
         if self._registry.stopped:
             return
         self._env.call_at(self._env.next_period(_REAP_INTERVAL), self._reap)
@@ -249,7 +250,7 @@ class Membership:
         live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}
 
         def overdue(node: Node) -> bool:
-            # The failure was the record's last write.
+            # The failure was the record's last write. Only a restore can leave two nodes with one ID.
             expired = self._env.wall_ms() - node.modified_ms >= self.reconnect_timeout * 1000
             return node.agent and not is_alive(node) and (expired or node.id in live_ids)
 

@@ -27,7 +27,7 @@ from typing import Any, Final
 from quorate.common.environment import MILLISECOND
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.net.http.message import Request
-from quorate.registry.state.records import SERF_HEALTH, Check, Instance, Node, pack
+from quorate.registry.state.records import OUTPUT_MAX, SERF_HEALTH, Check, Instance, Node, pack
 
 PREFIX: Final = "/quorate/agent/v1/"
 HEARTBEAT: Final = f"{PREFIX}heartbeat"
@@ -62,13 +62,18 @@ def node_items(node: Node) -> Iterator[tuple[Item, Node]]:
     """Yield the items of a node's record, each as a record that has nothing else."""
     yield NODE_ITEM, Node(node.name, tagged_addresses=node.tagged_addresses, meta=node.meta)
     for check in node.checks:
-        if check.id != SERF_HEALTH:
+        if not _is_serf(check):
             yield ("", check.id), Node(node.name, checks=(check,))
 
 
 def for_catalog(record: Record, node: str) -> Record:
-    """Return an item as the catalog stores it. A check keeps only its result, so no server runs it or expires it."""
-    checks = tuple([_result(check) for check in record.checks if check.id != SERF_HEALTH])
+    """Return an item as the catalog stores it. A check keeps only its result, so no server runs it or expires it.
+
+    If the checks have more than ``OUTPUT_MAX`` of output together, each keeps an equal share, so the item can be sent.
+    """
+    fits = sum(len(check.output) for check in record.checks) <= OUTPUT_MAX
+    share = OUTPUT_MAX if fits else OUTPUT_MAX // len(record.checks)
+    checks = tuple([_result(check, share) for check in record.checks if not _is_serf(check)])
     if isinstance(record, Node):
         return Node(node, tagged_addresses=record.tagged_addresses, meta=record.meta, checks=checks)
     consul = record.extra.get(SOURCE)
@@ -89,9 +94,14 @@ def for_catalog(record: Record, node: str) -> Record:
     )
 
 
-def _result(check: Check) -> Check:
+def _is_serf(check: Check) -> bool:
+    return check.id.lower() == SERF_HEALTH.lower()
+
+
+def _result(check: Check, output_max: int) -> Check:
     kind = check.kind or str(check.definition.get("type", ""))
-    return Check(check.id, check.name, check.status, check.output, check.notes, definition={"type": kind, AGENT: True})
+    output = check.output[:output_max]
+    return Check(check.id, check.name, check.status, output, check.notes, definition={"type": kind, AGENT: True})
 
 
 def digest(record: Record) -> str:

@@ -3,7 +3,7 @@
 A row's name is ``<table> <key>``, and the store does not interpret its data. A row may have *parents*, which are names
 too. Deleting a name deletes the rows that have it as a parent, whether or not a row has that name itself. The row
 ``lease_row(id)`` and that lease end together. So one command removes a node, its services, its sessions and their
-locks.
+locks. A row whose first parent is ``<table>/<part>`` counts for the index of that part, instead of its table's.
 
 The body of CHANGE_ROWS is ``u64 time (ms), u8 kind, u32 length, body of that kind, operations``. The kind is 0, or a
 SEQUENCE or GRANT_LEASE that is applied with the operations. An operation is ``u8 kind, u64 number, u32 length of the
@@ -16,13 +16,14 @@ from typing import Final, NamedTuple
 
 from quorate.errors import RemoteProtocolError
 
-EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW = range(1, 6)
+EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW, TOUCH = range(1, 7)
 """The kinds of operations. If an expectation does not hold, the command has no effect.
 
 - EXPECT: the row was last put at the revision ``number`` (0: it does not exist).
 - EXPECT_RENEWALS: since then, the label ``data`` has been renewed ``number`` times.
 - PUT, DELETE: replace or delete the row.
 - RENEW: count a renewal of the label ``data``. This takes no revision.
+- TOUCH: advance the indexes of the tables in which the name has children. The command must also change a row.
 """
 LEASES: Final = b"leases "
 """The prefix of the rows that stand for leases."""
@@ -77,7 +78,7 @@ def change_rows_of(data: bytes) -> tuple[int, list[RowOperation], int, bytes]:
     body, operations = data[_HEAD.size : at], []
     while at < len(data):
         operation, number, name_size, size, parents_size = _OPERATION.unpack_from(data, at)
-        if not EXPECT <= operation <= RENEW:
+        if not EXPECT <= operation <= TOUCH:
             raise RemoteProtocolError(f"a row operation of unknown kind {operation}")
         start = at + _OPERATION.size
         middle = start + name_size

@@ -10,7 +10,7 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem, StoredLease, unpack_item
 from quorate.kv.protocol.rows import unpack_row
 from quorate.kv.store.mvcc import MvccStore
-from quorate.kv.store.tables import Tables, table_of
+from quorate.kv.store.tables import Tables
 
 
 class Staging:
@@ -40,8 +40,7 @@ class Staging:
                     self.leases.setdefault(lease.id, lease)
             else:
                 name, row = unpack_row(record[1:])
-                self.tables.restore(name, row._replace(created=min(row.created, revision), modified=revision))
-                self.tables.modified[table_of(name)] = revision
+                self.tables.restore(name, row._replace(created=min(row.created, revision), modified=revision), revision)
 
     def keep(self, store: MvccStore, leases: Sequence[StoredLease]) -> None:
         """Add these leases of ``store`` with their keys and locks, and its decisions of transactions."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from quorate.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, Row, RowOperation
+from quorate.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, TOUCH, Row, RowOperation
 
 
 class RowChange(NamedTuple):
@@ -60,24 +60,26 @@ class Tables:
                 before = self.rows.get(name)
                 created, created_ms = (revision, now_ms) if before is None else (before.created, before.created_ms)
                 row = Row(data, parents, created, revision, created_ms, now_ms)
-                self.restore(name, row)
-                self.modified[table_of(name)] = revision
+                self.restore(name, row, revision)
                 self.changes.append(RowChange(name, row, revision))
                 changed.append(name)
             elif kind == RENEW and (before := self.rows.get(name)) is not None:
                 renewals = {**before.renewals, data: before.renewals.get(data, 0) + 1}
                 row = self.rows[name] = before._replace(renewals=renewals)
                 self.changes.append(RowChange(name, row, revision, data))
+            elif kind == TOUCH:
+                for child in sorted(self._children.get(name, ())):
+                    self.modified[_part_of(child, self.rows[child])] = revision
         return changed
 
-    def restore(self, name: bytes, row: Row) -> None:
-        """Add or replace a row, without recording a change."""
-        before = self.rows.get(name)
-        if before is None:
-            table = table_of(name)
-            self._sizes[table] = self._sizes.get(table, 0) + 1
-        else:
-            self._unlink(name, before)
+    def restore(self, name: bytes, row: Row, revision: int = 0) -> None:
+        """Add or replace a row, without recording a change. A ``revision`` advances the tables' indexes."""
+        table, before = _part_of(name, row), self.rows.get(name)
+        self._sizes[table] = self._sizes.get(table, 0) + 1
+        if before is not None:
+            self._unlink(name, before, revision)
+        if revision:
+            self.modified[table] = revision
         self.rows[name] = row
         for parent in row.parents:
             self._children.setdefault(parent, {})[name] = None
@@ -91,25 +93,32 @@ class Tables:
             row = self.rows.pop(one, None)
             if row is None:
                 continue
-            self._unlink(one, row)
-            table = table_of(one)
-            self._sizes[table] -= 1
-            if not self._sizes[table]:
-                del self._sizes[table]
-                self.modified.pop(table, None)
-                table = table.partition(b"/")[0]
-            self.modified[table] = revision
+            self._unlink(one, row, revision)
             self.changes.append(RowChange(one, None, revision))
             deleted.append(one)
         return deleted
 
-    def _unlink(self, name: bytes, row: Row) -> None:
+    def _unlink(self, name: bytes, row: Row, revision: int) -> None:
+        table = _part_of(name, row)
+        self._sizes[table] -= 1
+        if not self._sizes[table]:
+            del self._sizes[table]
+            self.modified.pop(table, None)
+            table = table.partition(b"/")[0]
+        if revision:
+            self.modified[table] = revision
         for parent in row.parents:
             children = self._children.get(parent)
             if children is not None:
                 children.pop(name, None)
                 if not children:
                     del self._children[parent]
+
+
+def _part_of(name: bytes, row: Row) -> bytes:
+    """Return the table, or the part of it, for whose index the row counts."""
+    table = table_of(name)
+    return row.parents[0] if row.parents and row.parents[0].startswith(table + b"/") else table
 
 
 def table_of(name: bytes) -> bytes:

@@ -344,10 +344,7 @@ class CuratorBridge:
             self._env.call_soon(partial(self._import, _twin(key)))
         before, after = (None if one is None or is_imported(one) else one for one in (before, after))
         if before is not None and (after is None or after.unique_id != before.unique_id):
-            # A Eureka ID that was registered on two nodes at once has another record for the same znode.
-            _, records = self._in_catalog(key)
-            heir = next((one for one in records if one.unique_id == before.unique_id), None)
-            self._publish(heir or before, heir is not None)
+            self._publish(before, False)
         if after is not None:
             self._publish(after, True)
 

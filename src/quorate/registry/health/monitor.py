@@ -227,4 +227,4 @@ class HealthMonitor:
         else:
             last = f" (last output before timeout follows): {check.output}" if check.output else ""
             transaction.set(key, record.with_check(check._replace(status=CRITICAL, output=f"{EXPIRED}{last}")))
-        transaction.expect_no_renewal(key, check.id)
+        transaction.expect_no_renewal(record, check.id)

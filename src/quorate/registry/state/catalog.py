@@ -11,7 +11,7 @@ from types import MappingProxyType
 
 from quorate.registry.state.hosts import implied_node
 from quorate.registry.state.records import Instance, Key, Node, Record, node_key
-from quorate.registry.state.rows import MEMBERS, SERVICES, Document, Table
+from quorate.registry.state.rows import MEMBERS, SERVICES, Document, Table, record_row
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
 """Receives the key and the instance before and after a change. None means that the instance does not exist."""
@@ -69,6 +69,7 @@ class Catalog:
         self._by_node: dict[str, dict[Key, Instance]] = {}
         self._by_id: dict[str, dict[Key, Instance]] = {}
         self._all: dict[Key, Instance] = {}
+        self._by_row: dict[bytes, Record] = {}
 
     # ---- reads
 
@@ -90,6 +91,10 @@ class Catalog:
         """Return the instance with this key, or the node's stored record for a ``node_key``, or None."""
         found = self._all.get(key) if key.service else self._nodes.get(key.node)
         return found if found is not None and found.created else None
+
+    def at(self, row: bytes) -> Record | None:
+        """Return the record in the row with this name, or None."""
+        return self._by_row.get(row)
 
     def instance(self, key: Key) -> Instance | None:
         """Return the instance with this key, or None."""
@@ -132,6 +137,11 @@ class Catalog:
 
     def set(self, key: Key, record: Record | None, index: int) -> None:
         """Replace or remove a record. A node without one stays while it has instances, as its name implies it."""
+        stored = self.record(key)
+        if stored is not None:
+            self._by_row.pop(record_row(stored), None)
+        if record is not None and record.created:
+            self._by_row[record_row(record)] = record
         if key.service:
             assert not isinstance(record, Node)
             if record != (before := self._all.get(key)):

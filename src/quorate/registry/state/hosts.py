@@ -56,6 +56,11 @@ def host_of_node(name: str) -> str:
     return canonical_host(rest.replace("-", separator))
 
 
+def canonical_node(name: str) -> str:
+    """Return the spelling in which to store a node's name. That of a host's node is fixed, as it needs no record."""
+    return name.lower() if name.lower().startswith(_PREFIX) else name
+
+
 def implied_node(name: str) -> Node:
     """Return the node of instances whose node has no record. It is empty unless ``node_name`` gave the name."""
     host = host_of_node(name)

@@ -7,7 +7,7 @@ only one API uses is in ``extra`` under that API's name, so each API returns wha
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 from urllib.parse import quote, unquote
 
 from quorate.errors import QuorateError
@@ -35,9 +35,12 @@ SERF_HEALTH: Final = "serfHealth"
 SECURE_TAG: Final = "secure=true"
 """The tag of an instance whose port expects TLS. It is the convention of Spring Cloud Consul before version 3."""
 
+EUREKA: Final = "eureka"
 CURATOR: Final = "curator"
 """The source of the instances that Curator clients registered."""
 NEVER: Final = -1
+OUTPUT_MAX: Final = 200_000
+"""The number of characters after which the catalog cuts a check's output."""
 _VERSION: Final = 1
 
 
@@ -125,7 +128,7 @@ class Instance(NamedTuple):
     @property
     def unique_id(self) -> str:
         """An ID that is unique within the service, for Eureka and Curator. Consul's are unique only within a node."""
-        return self.id if self.source in ("eureka", "curator") else f"{self.node}:{self.id}"
+        return self.id if self.source in (EUREKA, CURATOR) else f"{self.node}:{self.id}"
 
     @property
     def health(self) -> str:
@@ -184,7 +187,7 @@ class Node(NamedTuple):
 
 
 Record = Instance | Node
-_Record = TypeVar("_Record", Instance, Node)
+_Record = TypeVar("_Record", bound=Record)
 
 
 def node_key(name: str) -> Key:
@@ -197,11 +200,15 @@ def is_imported(instance: Instance) -> bool:
     return instance.source == CURATOR
 
 
-def without_check(before: _Record | None, check: str) -> _Record | None:
-    """Return the record without the check, or the same object if it has no such check."""
-    if before is None or before.check(check) is None:
-        return before
-    return before._replace(checks=tuple(found for found in before.checks if found.id != check))
+def without_check(before: _Record, check: str) -> _Record:
+    """Return the record without the check, whose ID may differ in case."""
+    kept = tuple(found for found in before.checks if found.id.lower() != check.lower())
+    return cast("_Record", before._replace(checks=kept))
+
+
+def find_check(record: Record, id_: str) -> Check | None:
+    """Return the record's check with this ID, ignoring case as Consul's catalog does, or None."""
+    return record.check(id_) or next((check for check in record.checks if check.id.lower() == id_.lower()), None)
 
 
 def worst(checks: tuple[Check, ...]) -> str:
@@ -235,17 +242,6 @@ def decode_name(part: str) -> str:
     return unquote(part)
 
 
-def instance_name(id: str, node: str) -> str:
-    """Return an instance's name within its service, ``<id>@<node>``."""
-    return f"{encode_name(id)}@{encode_name(node)}"
-
-
-def split_instance_name(part: str) -> tuple[str, str]:
-    """Return the ID and the node in an ``instance_name``. The node is empty if the name has none."""
-    id, _, node = part.partition("@")
-    return decode_name(id), decode_name(node)
-
-
 # ---- JSON
 
 _INSTANCE_FIELDS = Instance._fields[: Instance._fields.index("created")]
@@ -262,12 +258,29 @@ compact_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False
 
 
 def pack(record: Instance | Node) -> bytes:
-    """Encode a record as the data of its row."""
+    """Encode a record with its checks."""
     fields = _INSTANCE_FIELDS if isinstance(record, Instance) else _NODE_FIELDS
     stored = _stored(record, fields)
     if record.checks:
         stored["checks"] = [_stored(check, Check._fields) for check in record.checks]
     return compact_json({"v": _VERSION, **stored}).encode()
+
+
+def pack_holder(record: Record) -> bytes:
+    """Encode a record as the data of its row, which has only the IDs of its checks."""
+    stored = _stored(record, _INSTANCE_FIELDS if isinstance(record, Instance) else _NODE_FIELDS)
+    if stored.pop("checks", None):
+        stored["check_ids"] = [check.id for check in record.checks]
+    return compact_json({"v": _VERSION, **stored}).encode()
+
+
+def unpack_holder(data: bytes, is_node: bool, **stat: Any) -> tuple[Record, list[str]]:
+    """Reverse ``pack_holder``: return the record without checks, and their IDs. Raises InvalidRecordError."""
+    fields, stored = _loaded(data, Node if is_node else Instance)
+    ids = stored.get("check_ids", [])
+    if "checks" in fields or type(ids) is not list or not all(type(id_) is str for id_ in ids):
+        raise InvalidRecordError("the record has invalid checks, expected a list of their IDs")
+    return Node(**fields, **stat) if is_node else Instance(**fields, **stat), ids
 
 
 def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[str, Any]:
@@ -276,26 +289,26 @@ def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[st
     return {name: value for name, value, default in zip(fields, record, defaults, strict=False) if value != default}
 
 
-def unpack_instance(data: bytes, **stat: Any) -> Instance:
-    """Decode an instance. ``stat`` has the fields that are not stored. Raises InvalidRecordError."""
-    return Instance(**_loaded(data, Instance, ("service", "id")), **stat)
+def unpack_instance(data: bytes) -> Instance:
+    """Reverse ``pack`` for an instance. Raises InvalidRecordError."""
+    return Instance(**_loaded(data, Instance)[0])
 
 
-def unpack_node(data: bytes, **stat: Any) -> Node:
-    """Decode a node. ``stat`` has the fields that are not stored. Raises InvalidRecordError."""
-    return Node(**_loaded(data, Node, ("name",)), **stat)
+def unpack_node(data: bytes) -> Node:
+    """Reverse ``pack`` for a node. Raises InvalidRecordError."""
+    return Node(**_loaded(data, Node)[0])
 
 
-def _loaded(data: bytes, kind: type[Instance] | type[Node], needed: tuple[str, ...]) -> dict[str, Any]:
-    """Decode and validate the fields of a record."""
+def _loaded(data: bytes, kind: type[Instance] | type[Node]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the validated fields of a record, and its whole JSON object."""
     try:
-        record = _verified(kind, json.loads(data))
+        record = _verified(kind, stored := json.loads(data))
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError) as error:
         raise InvalidRecordError(f"not a registry record: {error}") from None
-    for name in needed:
+    for name in ("name",) if kind is Node else ("service", "id"):
         if name not in record:
             raise InvalidRecordError(f"the record has no {name}")
-    return record
+    return record, stored
 
 
 def _check(stored: Mapping[str, Any]) -> Check:

@@ -10,7 +10,7 @@ therefore take turns, with pauses in which those of other members succeed.
 import json
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -20,10 +20,22 @@ from quorate.kv.protocol.rows import PUT, Row, RowOperation, change_rows_body
 from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
-from quorate.kv.store.tables import RowChange
+from quorate.kv.store.tables import RowChange, table_of
 from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import InvalidRecordError, Key, Record, unpack_instance, unpack_node
-from quorate.registry.state.rows import MEMBERS, NODES, SERVICES, Document, service_table, split_row
+from quorate.registry.state.records import Check, InvalidRecordError, Key, Record, check_from_fields, unpack_holder
+from quorate.registry.state.rows import (
+    CHECKS,
+    MEMBERS,
+    NODE_IDS,
+    NODES,
+    SERVICES,
+    Document,
+    check_row_of,
+    record_parents,
+    record_row,
+    service_table,
+    split_row,
+)
 from quorate.registry.state.transaction import EditRejectedError, Transaction
 
 log = logging.getLogger(__name__)
@@ -60,11 +72,17 @@ class CatalogReplica:
         self.turns: dict[bytes, deque[_Commit]] = {}
         """The writers of each contended row. It is the turn of the first."""
         self._shown = service.machine.tables
+        self._checks: dict[bytes, tuple[bytes, Check]] = {}
+        """The parent and the check of each check's row. It is written before its record, which then shows it."""
         self._waiting: list[tuple[int, Callable[[bool], None]]] = []
         """The callbacks that wait for a revision."""
         self._polling = False
         service.rows_changed = self._rows_changed
         self._load({})
+
+    def begin(self) -> Transaction:
+        """Return a new transaction on the copy."""
+        return Transaction(self.service.machine.tables.rows, self.catalog)
 
     def commit(self, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
         """Plan and commit a transaction. ``done`` receives an error text, or an empty one once the copy shows it.
@@ -103,52 +121,88 @@ class CatalogReplica:
                 reloaded()
         for name, row, revision, renewed in changes or ():
             if renewed is None:
-                self._apply(name, row, revision)
-            elif isinstance(key := split_row(name)[1], Key):
+                self._apply(name, self._decode(name, row), revision)
+            elif (record := self.catalog.at(name)) is not None:
                 for listener in self.renewal_listeners:
-                    listener(key, renewed.decode(errors="replace"))
+                    listener(record.key, renewed.decode(errors="replace"))
         if self._waiting:
             self.env.call_soon(self._release)
 
     def _load(self, before: dict[bytes, Row]) -> None:
         """Bring the catalog from the rows ``before`` to the current ones, with the indexes that other members have."""
         catalog, rows = self.catalog, self._shown.rows
-        # Removals come first. Otherwise a node's change would count for a service that has left it.
-        for name in [name for name in before if name not in rows]:
-            self._apply(name, None, 0)
         # Decoding takes most of the time, and a member that fell behind still has most rows. Renewals do not count.
         changed = [(name, row) for name, row in rows.items() if name not in before or before[name][:-1] != row[:-1]]
-        for name, row in sorted(changed, key=lambda item: item[1].modified):
-            self._apply(name, row, row.modified)
+        changed.sort(key=lambda item: (table_of(item[0]) != CHECKS.encode(), item[1].modified))
+        decoded = {name: self._decode(name, row) for name, row in changed}
+        # Removals come first. Otherwise a node's change would count for a service that has left it.
+        for name in before:
+            if name not in rows:
+                self._apply(name, self._decode(name, None), 0)
+            elif name in decoded:
+                self._vacate(name, decoded[name], 0)
+        for name, value in decoded.items():
+            self._apply(name, value, rows[name].modified)
         for service in catalog.services():
             catalog.reached(catalog.table_index(service_table(service)), service)
         catalog.reached(max(map(catalog.table_index, (SERVICES, NODES, MEMBERS.name))))
 
-    def _apply(self, name: bytes, row: Row | None, revision: int) -> None:
-        table, key = split_row(name)
+    def _decode(self, name: bytes, row: Row | None) -> Record | Document | None:
+        """Return the record or document in a row. A check is only kept for its record."""
+        table, _ = split_row(name)
+        if row is None or table == NODE_IDS:
+            self._checks.pop(name, None)
+            return None
         try:
-            if isinstance(key, Key):
-                self.catalog.set(key, None if row is None else decode_record(key, row), revision)
-            else:
-                self.catalog.set_document(table, key, None if row is None else _document(row), revision)
+            if table == CHECKS:
+                self._checks[name] = row.parents[0], decode_check(row)
+                return None
+            if table in (SERVICES, NODES):
+                return decode_record(name, row, self._checks)
+            return {**json.loads(row.data), "CreateIndex": row.created, "ModifyIndex": row.modified}
         except Exception:
             # The entry is applied on every member, so a bug must not keep the other rows from the catalog.
             log.exception("a row of the table %s cannot be added to the catalog", table)
+            return None
+
+    def _apply(self, name: bytes, value: Record | Document | None, revision: int) -> None:
+        table, key = split_row(name)
+        try:
+            if isinstance(value, tuple):
+                self._vacate(name, value, revision)
+                self.catalog.set(value.key, value, revision)
+            elif table in (SERVICES, NODES):
+                self._vacate(name, None, revision)
+            elif table not in (CHECKS, NODE_IDS):
+                self.catalog.set_document(table, key, value, revision)
+        except Exception:
+            log.exception("a row of the table %s cannot be added to the catalog", table)
+
+    def _vacate(self, name: bytes, value: Record | Document | None, revision: int) -> None:
+        """Remove the row's record from the catalog, unless its new value has the same key."""
+        old = self.catalog.at(name)
+        if old is not None and not (isinstance(value, tuple) and value.key == old.key):
+            self.catalog.set(old.key, None, revision)
 
 
-def decode_record(key: Key, row: Row) -> Record:
-    """Return the record in the row of ``key``. Raises InvalidRecordError."""
-    unpack = unpack_instance if key.service else unpack_node
-    record = unpack(
-        row.data, created=row.created, modified=row.modified, created_ms=row.created_ms, modified_ms=row.modified_ms
+def decode_record(name: bytes, row: Row, checks: Mapping[bytes, tuple[bytes, Check]]) -> Record:
+    """Return the record in a row. ``checks`` has the parent and the check by row. Raises InvalidRecordError."""
+    times = {"created_ms": row.created_ms, "modified_ms": row.modified_ms}
+    record, ids = unpack_holder(
+        row.data, split_row(name)[0] == NODES, created=row.created, modified=row.modified, **times
     )
-    if record.key != key:
-        raise InvalidRecordError(f"the row of {key} has the record of {record.key}")
-    return record
+    if (record_row(record), record_parents(record)) != (name, row.parents):
+        raise InvalidRecordError(f"the row {name!r} has the record of {record.key}")
+    if not ids:
+        return record
+    # A restore keeps the checks of a live agent's node, even if a restored service has one of their IDs.
+    found = filter(None, [checks.get(check_row_of(record, id_)) for id_ in ids])
+    return record._replace(checks=tuple([check for parent, check in found if parent == name]))
 
 
-def _document(row: Row) -> Document:
-    return {**json.loads(row.data), "CreateIndex": row.created, "ModifyIndex": row.modified}
+def decode_check(row: Row) -> Check:
+    """Return the check in a row. Raises InvalidRecordError or ValueError."""
+    return check_from_fields(json.loads(row.data))
 
 
 class _Commit:
@@ -171,7 +225,7 @@ class _Commit:
 
     def attempt(self) -> None:
         replica, service = self._replica, self._replica.service
-        transaction = self._transaction = Transaction(service.machine.tables.rows, replica.catalog)
+        transaction = self._transaction = replica.begin()
         error, command = "", b""
         try:
             self._plan(transaction)

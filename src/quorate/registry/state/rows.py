@@ -2,11 +2,21 @@
 
 ::
 
-    service/<service> <id>@<node>   an instance; its parent is "on <node>"
-    nodes <name>                    a node
+    nodes <node>                    a node, with the IDs of its checks
+    nodes.unique <node ID>          its parent is the node that has this ID
+    service <id>@<node>             an instance, with the IDs of its checks; its parents are "service/<service>" and
+                                    "on <node>"
+    service eureka/<SERVICE>/<id>   likewise for Eureka's and Curator's instances, whose IDs are unique within a service
+    service curator/<service>/<id>
+    checks <id>@<node>              a check; its parent is its node or instance
     leases <number>                 a session; its parents are "on <node>" and "healthy <check>@<node>"
     <table> <key>                   a document, such as a member, a token or a prepared query
     <table>.unique <value>          the key of the document that has this name or secret; that is its parent
+
+A row's name is the unique key that its API defines, so one ID cannot have two rows. As in Consul's state store, the
+names of nodes and the IDs of its services and checks are in lower case there. The data has their spelling.
+
+A record's row is written with each change of its checks, so its revision stands for the whole record.
 
 No row has a name that begins with "on" or "healthy". Deleting such a name ends what depends on a node or a check.
 """
@@ -14,13 +24,15 @@ No row has a name that begins with "on" or "healthy". Deleting such a name ends 
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from quorate.registry.state.records import Key, decode_name, encode_name, instance_name, split_instance_name
+from quorate.registry.state.records import CURATOR, EUREKA, Instance, Key, Record, decode_name, encode_name
 
 Document = dict[str, Any]
 """A JSON object. A stored one also has the ``CreateIndex`` and ``ModifyIndex`` of its row."""
 
 SERVICES: Final = "service"
 NODES: Final = "nodes"
+NODE_IDS: Final = "nodes.unique"
+CHECKS: Final = "checks"
 
 
 class Table(NamedTuple):
@@ -48,27 +60,66 @@ def service_table(service: str) -> str:
     return f"{SERVICES}/{encode_name(service)}"
 
 
-def record_row(key: Key) -> bytes:
-    """Return the name of an instance's row, or of a node's row for a ``node_key``."""
-    if not key.service:
-        return f"{NODES} {encode_name(key.node)}".encode()
-    return f"{service_table(key.service)} {instance_name(key.id, key.node)}".encode()
+def node_row(name: str) -> bytes:
+    """Return the name of a node's row."""
+    return f"{NODES} {encode_name(name.lower())}".encode()
 
 
-def split_row(name: bytes) -> tuple[str, str | Key]:
-    """Return a row's table, and the key of its record or document."""
+def node_id_row(id_: str) -> bytes:
+    """Return the name of the row that reserves a node ID."""
+    return f"{NODE_IDS} {encode_name(id_.lower())}".encode()
+
+
+def instance_row(key: Key, source: str = "") -> bytes:
+    """Return the name of the row for an instance of the API ``source``. The default is Consul's."""
+    if source not in (EUREKA, CURATOR):
+        return f"{SERVICES} {_on(key.node, key.id)}".encode()
+    service = key.service.upper() if source == EUREKA else key.service
+    return f"{SERVICES} {source}/{encode_name(service)}/{encode_name(key.id)}".encode()
+
+
+def record_row(record: Record) -> bytes:
+    """Return the name of an instance's or node's row."""
+    return instance_row(record.key, record.source) if isinstance(record, Instance) else node_row(record.name)
+
+
+def record_parents(record: Record) -> tuple[bytes, ...]:
+    """Return the parents of an instance's or node's row."""
+    return (service_table(record.service).encode(), on_node(record.node)) if isinstance(record, Instance) else ()
+
+
+def check_row(node: str, id_: str) -> bytes:
+    """Return the name of the row of the check that has this ID on the node."""
+    return f"{CHECKS} {_on(node, id_)}".encode()
+
+
+def check_row_of(record: Record, id_: str) -> bytes:
+    """Return the name of the row of a record's check.
+
+    Eureka's own checks are named after their instance's ID, so they too are unique only within a service.
+    """
+    if isinstance(record, Instance) and record.source == EUREKA:
+        kind, _, rest = id_.partition(":")
+        if rest == record.id and kind in ("lease", "status"):
+            return f"{CHECKS} {EUREKA}/{encode_name(record.service.upper())}/{encode_name(id_)}".encode()
+    return check_row(record.key.node, id_)
+
+
+def split_row(name: bytes) -> tuple[str, str]:
+    """Return a row's table and key."""
     table, _, key = name.decode(errors="replace").partition(" ")
-    family, _, service = table.partition("/")
-    if family == SERVICES:
-        return table, Key(decode_name(service), *split_instance_name(key))
-    return table, Key("", "", decode_name(key)) if table == NODES else decode_name(key)
+    return table, decode_name(key)
 
 
 def on_node(node: str) -> bytes:
     """Return the parent of the rows that end when a node is deregistered."""
-    return f"on {encode_name(node)}".encode()
+    return f"on {encode_name(node.lower())}".encode()
 
 
 def while_healthy(node: str, check: str) -> bytes:
     """Return the parent of the rows that end when a check turns critical or is removed."""
-    return f"healthy {instance_name(check, node)}".encode()
+    return f"healthy {_on(node, check)}".encode()
+
+
+def _on(node: str, id_: str) -> str:
+    return f"{encode_name(id_.lower())}@{encode_name(node.lower())}"

@@ -3,20 +3,52 @@
 A transaction notes the revision of each row that it reads. The state machine applies it only if all of them are
 unchanged, and the member otherwise plans it again. This is optimistic concurrency control, with the order of the
 leader's log as the serial order (Kung and Robinson, 1981).
+
+A plan must therefore find nodes, services and checks through the transaction. The catalog's indexes are not validated.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from quorate.kv.protocol.results import Result
-from quorate.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, Row, RowOperation, lease_row
+from quorate.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, TOUCH, Row, RowOperation, lease_row
 from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import CRITICAL, Instance, Key, Node, Record, compact_json, node_key, pack
-from quorate.registry.state.rows import Document, Table, on_node, record_row, while_healthy
+from quorate.registry.state.records import (
+    CRITICAL,
+    CURATOR,
+    EUREKA,
+    OUTPUT_MAX,
+    Check,
+    Instance,
+    Key,
+    Node,
+    Record,
+    compact_json,
+    find_check,
+    node_key,
+    pack_holder,
+    to_fields,
+    without_check,
+)
+from quorate.registry.state.rows import (
+    Document,
+    Table,
+    check_row,
+    check_row_of,
+    instance_row,
+    node_id_row,
+    node_row,
+    on_node,
+    record_parents,
+    record_row,
+    while_healthy,
+)
 
 RECORD_MAX: Final = 512 << 10
-"""The size limit of a record or document and its name, in bytes."""
+"""The size limit of a document, a record without its checks, or a check without its output, in bytes."""
 _INDEXES: Final = ("CreateIndex", "ModifyIndex")
+_Child = tuple[bytes, Check | None]
+"""The row of a record, and one of its checks, or None for its node ID."""
 
 
 class EditRejectedError(Exception):
@@ -37,7 +69,10 @@ class Transaction:
         self._rows = rows
         self._catalog = catalog
         self._expected: dict[bytes, None] = {}
-        self._records: dict[Key, Record | None] = {}
+        self._records: dict[bytes, Record | None] = {}
+        """The changed records, by the name of their row."""
+        self._parents: dict[bytes, bytes] = {}
+        """The new parent of each check's or node ID's row that a changed record has taken."""
         self._deregistered: dict[str, None] = {}
         self._later: list[RowOperation] = []
         """The operations on documents, sessions and heartbeats, which follow those on records."""
@@ -46,10 +81,11 @@ class Transaction:
 
     def record(self, key: Key) -> Record | None:
         """Return the stored instance, or the stored node for a ``node_key``, or None."""
-        if key in self._records:
-            return self._records[key]
-        self._expected[record_row(key)] = None
-        return self._stored(key)
+        stored = self._catalog.record(key)
+        if stored is not None and (found := self._at(record_row(stored))) is not None and found.key == key:
+            return found
+        names = [instance_row(key, api) for api in ("", EUREKA, CURATOR)] if key.service else [node_row(key.node)]
+        return next((one for one in map(self._at, names) if one is not None and one.key == key), None)
 
     def instance(self, key: Key) -> Instance | None:
         """Return the instance, or None."""
@@ -57,37 +93,104 @@ class Transaction:
         return found if isinstance(found, Instance) else None
 
     def node(self, name: str) -> Node | None:
-        """Return the node, or None if it has no record."""
+        """Return the node with exactly this name, or None. The read covers all spellings of the name."""
         found = self.record(node_key(name))
         return found if isinstance(found, Node) else None
 
-    def _stored(self, key: Key) -> Record | None:
-        return None if key.node in self._deregistered else self._catalog.record(key)
+    def node_with_id(self, id_: str) -> Node | None:
+        """Return the stored node that has this ID, or None."""
+        found = self._parent(node_id_row(id_))
+        return found if isinstance(found, Node) and found.id.lower() == id_.lower() else None
+
+    def with_id(self, key: Key, source: str = "") -> Instance | None:
+        """Return the instance that a registration of ``key`` through the API ``source`` would replace, or None."""
+        found = self._at(instance_row(key, source))
+        return found if isinstance(found, Instance) else None
+
+    def service(self, node: str, id_: str) -> Instance | None:
+        """Return the instance that Consul's API means by this ID. If it has registered none, that of another API."""
+        others = (self.instance(one.key) for one in self._catalog.with_id(id_) if one.node == node)
+        return self.with_id(Key("", id_, node)) or next(filter(None, others), None)
+
+    def holder(self, node: str, check: str) -> Record | None:
+        """Return the node or the instance on it that has the check, ignoring case, or None."""
+        found = self._parent(check_row(node, check))
+        if found is not None and find_check(found, check) is not None:
+            return found
+        # Eureka's own checks are found through their instance.
+        others = (self.instance(one.key) for one in self._catalog.with_id(check.partition(":")[2]) if one.node == node)
+        return next((one for one in others if one is not None and one.check(check) is not None), None)
+
+    def _at(self, name: bytes) -> Record | None:
+        if name in self._records:
+            return self._records[name]
+        self._expected[name] = None
+        return self._stored(name)
+
+    def _stored(self, name: bytes) -> Record | None:
+        found = self._catalog.at(name)
+        return None if found is None or (self._deregistered and found.key.node.lower() in self._deregistered) else found
+
+    def _parent(self, name: bytes) -> Record | None:
+        if name in self._parents:
+            return self._at(self._parents[name])
+        self._expected[name] = None
+        return self._at(self._rows[name].parents[0]) if name in self._rows else None
 
     def set(self, key: Key, record: Record | None) -> None:
-        """Replace or remove a record. If a check fails or is removed, the sessions that depend on it end."""
-        self.record(key)
-        self._records[key] = record
+        """Replace or remove a record. If a check fails or is removed, the sessions that depend on it end.
 
-    def rename(self, key: Key, service: str) -> None:
-        """Move an instance to another service with its checks. If that has a record with its ID, only remove it."""
-        found, new = self.instance(key), key._replace(service=service)
-        self.set(key, None)
-        if found is not None and self.record(new) is None:
-            self.set(new, found._replace(service=service))
+        As in Consul, the record takes over its unique keys: it replaces the instance with its ID, takes its check IDs
+        from other records, and deregisters another node with its name or ID. The caller must have authorized that.
+        """
+        before = self.record(key)
+        if record is before:
+            return
+        old = b"" if before is None else record_row(before)
+        if old:
+            self._records[old] = None
+        if record is None:
+            return
+        name = record_row(record)
+        replaced = self._at(name)
+        if isinstance(record, Node):
+            is_new = record.id and (not isinstance(before, Node) or before.id != record.id)
+            for other in (replaced, self.node_with_id(record.id) if is_new else None):
+                if other is not None:
+                    self.deregister_node(other.key.node)
+            if is_new:
+                self._parents[node_id_row(record.id)] = name
+        known = {check.id for check in before.checks} if before is not None and old == name else ()
+        for id_ in [check.id for check in record.checks if check.id not in known]:
+            row = check_row_of(record, id_)
+            if (other := self._parent(row)) is not None:
+                self._records[record_row(other)] = without_check(other, id_)
+            self._parents[row] = name
+        checks = {check.id.lower(): _cut(check) for check in record.checks}
+        self._records[name] = record._replace(checks=tuple(checks.values())) if checks else record
+
+    def rename(self, key: Key) -> None:
+        """Give ``key`` to Consul's instance with its ID, which keeps its checks. If the key is in use, remove that."""
+        if (found := self.with_id(key)) is not None and found.key != key:
+            self.set(found.key, None)
+            if self.record(key) is None:
+                self.set(key, found._replace(service=key.service, id=key.id))
 
     def deregister_node(self, name: str) -> None:
         """Remove a node with its instances and sessions, including those that this member has not seen yet."""
-        self._deregistered[name] = None
-        self._records = {key: record for key, record in self._records.items() if key.node != name}
+        self._deregistered[name := name.lower()] = None
+        self._records = {
+            row: None if record is None or record.key.node.lower() == name else record
+            for row, record in self._records.items()
+        }
 
-    def renew(self, key: Key, check: str) -> None:
+    def renew(self, record: Record, check: str) -> None:
         """Restart the TTL of a check on all members."""
-        self._later.append(RowOperation(RENEW, record_row(key), data=check.encode()))
+        self._later.append(RowOperation(RENEW, record_row(record), data=check.encode()))
 
-    def expect_no_renewal(self, key: Key, check: str) -> None:
+    def expect_no_renewal(self, record: Record, check: str) -> None:
         """Apply the transaction only if no heartbeat of the check precedes it that this member has not seen."""
-        name, label = record_row(key), check.encode()
+        name, label = record_row(record), check.encode()
         self._later.append(RowOperation(EXPECT_RENEWALS, name, self._rows[name].renewals.get(label, 0), label))
 
     # ---- sessions
@@ -135,26 +238,9 @@ class Transaction:
         """Return the operations of the CHANGE_ROWS, or none if there is nothing to write. Raises EditRejectedError."""
         writes: list[RowOperation] = []
         for node in self._deregistered:
-            writes += (RowOperation(DELETE, record_row(node_key(node))), RowOperation(DELETE, on_node(node)))
-        failed: dict[bytes, bool] = {}
-        for key, after in list(self._records.items()):
-            before = self._stored(key)
-            if after is before:
-                continue
-            name = record_row(key)
-            if after is None:
-                writes.append(RowOperation(DELETE, name))
-                if not key.service:
-                    writes += self._touch_instances(key.node)
-            elif (data := pack(after)) != (None if before is None else self._rows[name].data):
-                writes.append(_put(name, data, (on_node(key.node),) if key.service else ()))
-            for check in () if before is None else before.checks:
-                if check.status != CRITICAL:
-                    failed.setdefault(while_healthy(key.node, check.id), True)
-            for check in () if after is None else after.checks:
-                if check.status != CRITICAL:
-                    failed[while_healthy(key.node, check.id)] = False
-        writes += [RowOperation(DELETE, name) for name, ends in failed.items() if ends]
+            writes += (RowOperation(DELETE, node_row(node)), RowOperation(DELETE, on_node(node)))
+        if self._records:
+            writes += self._record_writes()
         writes += self._later
         if not writes and not self.command[0]:
             return []
@@ -163,13 +249,74 @@ class Transaction:
             RowOperation(EXPECT, name, rows[name].modified if name in rows else 0) for name in self._expected
         ] + writes
 
-    def _touch_instances(self, node: str) -> list[RowOperation]:
-        """Write the instances of a node that loses its record again, so that their services' indexes show that."""
-        keys = [one.key for one in self._catalog.on_node(node) if one.key not in self._records and self.record(one.key)]
-        return [_put(name, self._rows[name].data, (on_node(node),)) for name in map(record_row, keys)]
+    def _record_writes(self) -> list[RowOperation]:
+        """Return the writes of records. Deletions come last, because they would take along a check that moves."""
+        puts: list[RowOperation] = []
+        deleted: list[RowOperation] = []
+        old: dict[bytes, _Child] = {}
+        new: dict[bytes, _Child] = {}
+        failed: dict[tuple[str, str], bool] = {}
+        for name, after in self._records.items():
+            before = self._stored(name)
+            was, now = _children(name, before), _children(name, after)
+            old |= was
+            new |= now
+            for record, ends in ((before, True), (after, False)):
+                for check in () if record is None else record.checks:
+                    if record is not None and check.status != CRITICAL:
+                        which = record.key.node.lower(), check.id.lower()
+                        failed[which] = ends and failed.get(which, True)
+            if after is not None:
+                data, stored = pack_holder(after), b"" if before is None else self._rows[name].data
+                if data != stored or was != now:
+                    puts.append(RowOperation(PUT, name, 0, data, record_parents(after)))
+                if len(data) > len(stored):
+                    # A status override or a new check may need room in a record that is full.
+                    is_status = before is not None and _statuses(before) != _statuses(after)
+                    _require_size(len(name) + len(data), 2 * RECORD_MAX if is_status else RECORD_MAX)
+            elif before is not None:
+                deleted.append(RowOperation(DELETE, name))
+                if isinstance(before, Node):
+                    # The node's instances stay, and the indexes of their services must show the change.
+                    deleted.append(RowOperation(TOUCH, on_node(before.name)))
+        children = [_put_child(name, *child) for name, child in new.items() if old.get(name) != child]
+        deleted += [RowOperation(DELETE, name) for name in old if name not in new and self._records[old[name][0]]]
+        deleted += [RowOperation(DELETE, while_healthy(*which)) for which, ends in failed.items() if ends]
+        return children + puts + deleted
+
+
+def _children(name: bytes, record: Record | None) -> dict[bytes, _Child]:
+    """Return the rows that belong to a record, by name."""
+    if record is None:
+        return {}
+    children: dict[bytes, _Child] = {check_row_of(record, check.id): (name, check) for check in record.checks}
+    if isinstance(record, Node) and record.id:
+        children[node_id_row(record.id)] = name, None
+    return children
+
+
+def _statuses(record: Record) -> tuple[str, str]:
+    return record.health, record.override if isinstance(record, Instance) else ""
+
+
+def _cut(check: Check) -> Check:
+    return check if len(check.output) <= OUTPUT_MAX else check._replace(output=check.output[:OUTPUT_MAX])
+
+
+def _put_child(name: bytes, parent: bytes, check: Check | None) -> RowOperation:
+    data = b"{}" if check is None else compact_json(to_fields(check)).encode()
+    if check is not None and len(name) + len(data) > RECORD_MAX:
+        # Neither the output nor the length of a known status decides whether a check fits.
+        plain = check._replace(status=check.status[len(CRITICAL) :], output="")
+        _require_size(len(name) + len(compact_json(to_fields(plain)).encode()), RECORD_MAX)
+    return RowOperation(PUT, name, 0, data, (parent,))
 
 
 def _put(name: bytes, data: bytes, parents: tuple[bytes, ...]) -> RowOperation:
-    if (size := len(name) + len(data)) > RECORD_MAX:
-        raise EditRejectedError(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
+    _require_size(len(name) + len(data), RECORD_MAX)
     return RowOperation(PUT, name, 0, data, parents)
+
+
+def _require_size(size: int, limit: int) -> None:
+    if size > limit:
+        raise EditRejectedError(f"the record is too large: {size} bytes, expected at most {limit}")

@@ -16,12 +16,10 @@ from quorate.kv.store.tables import RowChange
 from quorate.registry.registry import UNKNOWN
 from quorate.registry.state.hosts import node_name
 from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
-from quorate.registry.state.replica import decode_record
 from quorate.registry.state.rows import record_row
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry.world import MemberProcess, World
 
-_CHECK: Final = "c"
 _ELECTION_GRACE: Final = 400 * MILLISECOND
 _OUTAGE: Final = 2 * SECOND
 _TOLERANCE: Final = 250 * MILLISECOND
@@ -33,7 +31,7 @@ class _Sender:
     """An instance, and what it was promised."""
 
     def __init__(self, service: str, id_: str, ttl: int, remove_after_ms: int = NEVER) -> None:
-        check = Check(_CHECK, status=PASSING, kind=TTL, ttl_ms=ttl // MILLISECOND, remove_after_ms=remove_after_ms)
+        check = Check(id_, status=PASSING, kind=TTL, ttl_ms=ttl // MILLISECOND, remove_after_ms=remove_after_ms)
         self.instance = Instance(service, id_, node_name("10.1.0.1"), "10.1.0.1", 80, checks=(check,))
         self.registered = False
         self.promised = 0
@@ -67,7 +65,7 @@ class Heartbeats:
         self._ttl: int = world.options["ttl"]
         senders = [_Sender("web", f"w{number}", self._ttl) for number in range(world.options["instances"])]
         senders += [_Sender("job", "ttl", self._ttl), _Sender("job", "lease", self._ttl, 0)]
-        self._senders = {record_row(sender.instance.key): sender for sender in senders}
+        self._senders = {record_row(sender.instance): sender for sender in senders}
         self._mortal = dict(list(self._senders.items())[-2:])
         self._members: dict[int, _Member] = {}
 
@@ -122,7 +120,7 @@ class Heartbeats:
                     world.scheduler.after(0, self._send_to_any, sender)
 
         if sender.registered and self._stream.chance(0.9):
-            registry.heartbeat(instance.key, _CHECK, PASSING, "", done)
+            registry.heartbeat(instance.key, instance.id, PASSING, "", done)
         else:
             registry.register(instance, done)
 
@@ -153,7 +151,7 @@ class Heartbeats:
         now = self._world.scheduler.now
         if changes is None:
             member.restarted = now
-        for name, row, revision, renewed in changes or ():
+        for name, _, revision, renewed in changes or ():
             sender = self._senders.get(name)
             if sender is None:
                 continue
@@ -161,7 +159,7 @@ class Heartbeats:
                 member.renewed[name] = now
             elif revision > sender.revision:
                 sender.revision = revision
-                record = None if row is None else decode_record(sender.instance.key, row)
+                record = member.process.registry.catalog.at(name)
                 self._check_not_early(record, sender.instance, sender.promised)
 
     def _check_not_early(self, record: Record | None, instance: Instance, promised: int) -> None:

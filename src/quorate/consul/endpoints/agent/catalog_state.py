@@ -1,16 +1,18 @@
 """The ``AgentState`` of a client without an agent: the records of its address's node in the registry."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
 
+from quorate.consul.acl.resolver import DENIED
 from quorate.consul.catalog import topics
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.definitions import SOURCE, check_scripts_allowed
+from quorate.consul.catalog.definitions import check_scripts_allowed
 from quorate.consul.endpoints.agent.state import CheckLocation, Done
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 from quorate.registry.health.checks import needs_host
-from quorate.registry.registry import UNKNOWN, Transaction
-from quorate.registry.state.hosts import implied_node, node_name, unless_implied
+from quorate.registry.registry import UNKNOWN, EditRejectedError, Transaction
+from quorate.registry.state.hosts import implied_node, node_name
 from quorate.registry.state.records import (
     ALIAS,
     OUT_OF_SERVICE,
@@ -18,9 +20,13 @@ from quorate.registry.state.records import (
     Check,
     Instance,
     Node,
+    Record,
+    find_check,
+    is_imported,
     node_key,
-    without_check,
 )
+
+_Holder = TypeVar("_Holder", Instance, Node)
 
 
 class CatalogState:
@@ -45,29 +51,17 @@ class CatalogState:
         return self._catalog.on_node(self._name)
 
     def service(self, id_: str) -> Instance | None:
-        # Eureka's IDs are unique only within a service.
-        return min(self._with_id(id_), key=lambda one: one.source != SOURCE, default=None)
+        return self._registry.begin().service(self._name, id_)
 
     def locate_check(self, id_: str) -> CheckLocation | None:
-        found = list(self._locations(id_))
-        # A node check may have the ID of an older service check. Each client then reaches the one that it may write.
-        return next((one for one in found if self._may_write(one.instance)), found[0]) if found else None
+        holder = self._registry.begin().holder(self._name, id_)
+        check = None if holder is None else find_check(holder, id_)
+        return None if check is None else CheckLocation(holder if isinstance(holder, Instance) else None, check)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         nodes = [topics.node(self._name)]
         self._backend.watches.add(nodes, changed)
         return lambda: self._backend.watches.remove(nodes, changed)
-
-    def _with_id(self, id_: str) -> list[Instance]:
-        return [instance for instance in self._catalog.with_id(id_) if instance.node == self._name]
-
-    def _locations(self, id_: str) -> Iterator[CheckLocation]:
-        """Yield the checks with this ID. A node check is first, so that a service cannot take over its heartbeats."""
-        if (check := self.node().check(id_)) is not None:
-            yield CheckLocation(None, check)
-        for instance in self._backend.with_check(self._name, id_):
-            if (check := instance.check(id_)) is not None:
-                yield CheckLocation(instance, check)
 
     # ---- writes
 
@@ -96,55 +90,62 @@ class CatalogState:
         new = instance._replace(node=self._name)
 
         def plan(transaction: Transaction) -> None:
-            for old in self._with_id(new.id):
-                if old.key != new.key and old.source == SOURCE and self._may_write(old):
-                    transaction.rename(old.key, new.service)
+            self._require(transaction.with_id(new.key), *[transaction.holder(self._name, one.id) for one in new.checks])
+            transaction.rename(new.key)
             self._registry.add(transaction, new, keep_checks)
-            self._remove_namesakes(transaction, new, new.checks)
 
         self._registry.transact(plan, done)
 
     def remove_service(self, instance: Instance, done: Done) -> None:
-        self._registry.deregister(instance.key, lambda error: done("" if error == UNKNOWN else error))
+        def plan(transaction: Transaction) -> None:
+            if (found := self._current(transaction, instance)) is not None:
+                self._registry.remove(transaction, found)
+
+        if is_imported(instance):
+            self._registry.deregister(instance.key, lambda error: done("" if error == UNKNOWN else error))
+        else:
+            self._registry.transact(plan, done)
 
     def set_maintenance(self, instance: Instance, enable: bool, reason: str, token: str, done: Done) -> None:
         self._registry.override(instance.key, OUT_OF_SERVICE if enable else "", reason if enable else "", done)
 
     def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
-        def keeping_status(holder: Instance | Node) -> Check:
-            before = holder.check(check.id)
-            return check if before is None else check._replace(status=before.status, output=before.output)
+        def with_check(holder: _Holder) -> _Holder:
+            before = find_check(holder, check.id)
+            return holder.with_check(check._replace(status=before.status, output=before.output) if before else check)
 
         def plan(transaction: Transaction) -> None:
+            self._require(transaction.holder(self._name, check.id))
             if instance is None:
                 node = transaction.node(self._name) or implied_node(self._name)._replace(owner=self._registry.member)
-                transaction.set(node.key, node.with_check(keeping_status(node)))
+                transaction.set(node.key, with_check(node))
+            elif (found := self._current(transaction, instance)) is None:
+                raise EditRejectedError(f'ServiceID "{instance.id}" does not exist')
             else:
-                self._registry.edit(transaction, instance.key, lambda one: one and one.with_check(keeping_status(one)))
-                self._remove_namesakes(transaction, instance, [check])
+                self._registry.edit(transaction, found.key, lambda one: one and with_check(one))
 
         self._registry.transact(plan, done)
 
     def remove_check(self, instance: Instance | None, id_: str, done: Done) -> None:
-        self._registry.transact(lambda transaction: self._remove_check(transaction, instance, id_), done)
+        def plan(transaction: Transaction) -> None:
+            if (holder := transaction.holder(self._name, id_)) is not None:
+                self._require(holder)
+                self._registry.remove(transaction, holder, id_)
+
+        self._registry.transact(plan, done)
 
     def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
         self._registry.heartbeat(node_key(self._name) if instance is None else instance.key, id_, status, output, done)
 
-    def _remove_check(self, transaction: Transaction, instance: Instance | None, id_: str) -> None:
-        if instance is None:
-            transaction.set(node_key(self._name), unless_implied(without_check(transaction.node(self._name), id_)))
-        else:
-            transaction.set(instance.key, without_check(transaction.instance(instance.key), id_))
+    def _current(self, transaction: Transaction, instance: Instance) -> Instance | None:
+        """Return the instance that now has this one's ID. Another request may have renamed it."""
+        found = transaction.service(self._name, instance.id)
+        self._require(found)
+        return found
 
-    def _remove_namesakes(self, transaction: Transaction, holder: Instance, checks: Sequence[Check]) -> None:
-        """Remove the checks that have one of these IDs but do not belong to ``holder``."""
-        for check in checks:
-            for other, _ in self._locations(check.id):
-                if (other is None or other.key != holder.key) and self._may_write(other):
-                    self._remove_check(transaction, other, check.id)
-
-    def _may_write(self, instance: Instance | None) -> bool:
-        """Return whether the client may change the service, or the node if ``instance`` is None."""
-        kind, name = ("node", self._name) if instance is None else ("service", instance.service)
-        return bool(self._request.authorizer.allows(kind, name, write=True))
+    def _require(self, *records: Record | None) -> None:
+        """Raise EditRejectedError unless the client may change the records, which the handler may not have seen."""
+        for one in [one for one in records if one is not None]:
+            kind, name = ("service", one.service) if isinstance(one, Instance) else ("node", one.name)
+            if not self._request.authorizer.allows(kind, name, write=True):
+                raise EditRejectedError(DENIED[1])

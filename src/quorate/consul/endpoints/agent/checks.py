@@ -92,7 +92,7 @@ class CheckEndpoints:
         if found is None or found.check.kind != TTL:
             raise NotFoundError(500, f'CheckID "{id_}" does not have associated TTL')
         output = _truncate(output, min(found.check.definition.get("output_max", self._output_max), self._output_max))
-        return respond_when_done(partial(state.heartbeat, found.instance, id_, status, output))
+        return respond_when_done(partial(state.heartbeat, found.instance, found.check.id, status, output))
 
 
 def _truncate(output: str, limit: int) -> str:

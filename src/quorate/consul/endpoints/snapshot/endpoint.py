@@ -31,9 +31,9 @@ from quorate.kv.protocol.rows import lease_row, pack_row, unpack_row
 from quorate.kv.store.backup import SKIPPED
 from quorate.kv.store.tables import table_of
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.state.records import CRITICAL, Node, pack
-from quorate.registry.state.replica import decode_record
-from quorate.registry.state.rows import MEMBERS, record_row, split_row, while_healthy
+from quorate.registry.state.records import CRITICAL, Node, compact_json, find_check
+from quorate.registry.state.replica import decode_check, decode_record
+from quorate.registry.state.rows import CHECKS, MEMBERS, NODE_IDS, NODES, SERVICES, record_row, split_row, while_healthy
 
 log = logging.getLogger(__name__)
 
@@ -180,31 +180,44 @@ class SnapshotEndpoint:
                     continue
             elif record.startswith(STAGED_ROW):
                 name, row = unpack_row(record[1:])
-                _, key = split_row(name)
-                if isinstance(key, str):
+                table, _ = split_row(name)
+                if table in (CHECKS, NODE_IDS):
+                    (parent,), check = row.parents, decode_check(row) if table == CHECKS else None
+                    if (live := self._live(parent)) is not None:
+                        now = None if check is None else find_check(live, check.id)
+                        if check is not None and check.status != CRITICAL and (now is None or now.status == CRITICAL):
+                            failed_checks.append(while_healthy(live.name, check.id))
+                        continue
+                elif table not in (SERVICES, NODES):
                     if table_of(name) in _NOT_SAVED or not isinstance(json.loads(row.data), dict):
                         raise ValueError(f"unexpected row in the table {table_of(name)[:100]!r}")
-                elif isinstance(saved := decode_record(key, row), Node):
-                    node = self._restored_node(saved)
-                    was, now = ({one.id for one in of.checks if one.status != CRITICAL} for of in (saved, node))
-                    failed_checks += [while_healthy(node.name, check) for check in sorted(was - now)]
-                    yield STAGED_ROW + pack_row(name, row._replace(data=pack(node)))
+                elif isinstance(saved := decode_record(name, row, {}), Node):
+                    yield STAGED_ROW + pack_row(name, row._replace(data=self._restored_node(name, saved, row.data)))
                     continue
             yield record
 
-    def _restored_node(self, saved: Node) -> Node:
-        current, member = self._catalog.catalog.nodes().get(saved.name), member_of(saved)
-        if current is not None and is_alive(current):
+    def _live(self, row: bytes) -> Node | None:
+        """Return the node in this row if its agent is alive."""
+        node = self._catalog.catalog.at(row)
+        return node if isinstance(node, Node) and is_alive(node) else None
+
+    def _restored_node(self, row: bytes, saved: Node, data: bytes) -> bytes:
+        if self._live(row) is not None:
             # The saved node may be another host's, whose name would lock the agent out until that node expires.
-            return current
+            return self._shard.machine.tables.rows[row].data
+        current, member = self._catalog.catalog.nodes().get(saved.name), member_of(saved)
         if member is not None and member.server and member != member_of(current):
             # Agents must not fail over to the servers of the cluster that saved the snapshot.
-            return saved._replace(extra={**saved.extra, AGENT: {"member": list(member._replace(server=False))}})
-        return saved
+            extra = {**saved.extra, AGENT: {"member": list(member._replace(server=False))}}
+            return compact_json({**json.loads(data), "extra": extra}).encode()
+        return data
 
     def _kept(self) -> Iterator[bytes]:
-        """Yield the current rows that stay: those of ``_NOT_SAVED``, and the nodes of live agents."""
-        live = {record_row(node.key) for node in self._catalog.catalog.nodes().values() if is_alive(node)}
+        """Yield the current rows that stay: those of ``_NOT_SAVED``, and the nodes of live agents with their checks."""
+        live = {record_row(node) for node in self._catalog.catalog.nodes().values() if is_alive(node)}
         prefixes = tuple(table + b" " for table in _NOT_SAVED)
-        rows = self._shard.machine.tables.rows.items()
-        yield from [STAGED_ROW + pack_row(name, row) for name, row in rows if name in live or name.startswith(prefixes)]
+        yield from [
+            STAGED_ROW + pack_row(name, row)
+            for name, row in self._shard.machine.tables.rows.items()
+            if name in live or name.startswith(prefixes) or not live.isdisjoint(row.parents)
+        ]

@@ -8,20 +8,21 @@ from typing import Any, Final, NamedTuple
 
 from quorate.consul.acl.resolver import DENIED, Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import JsonObject, check_json, checks_of, node_json, service_json
 from quorate.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 from quorate.registry.registry import EditRejectedError, Transaction
-from quorate.registry.state.hosts import unless_implied
+from quorate.registry.state.hosts import canonical_node, unless_implied
 from quorate.registry.state.records import (
     SERF_HEALTH,
     Check,
     Instance,
     Key,
     Node,
+    find_check,
     is_imported,
-    node_key,
     without_check,
 )
 
@@ -99,7 +100,11 @@ def _value(operation: CatalogOperation, fields: Fields) -> Node | Instance | Che
     if not name:
         raise HttpError(500, "Must provide node")
     tagged, meta = fields.mapping("TaggedAddresses", str), fields.mapping("Meta", str)
-    return Node(name, parse_node_id(operation.id), fields.text("Address"), tagged, meta)
+    return Node(canonical_node(name), parse_node_id(operation.id), fields.text("Address"), tagged, meta)
+
+
+def _same(id_: str, other: str) -> bool:
+    return id_.lower() == other.lower()
 
 
 class CatalogTxn:
@@ -116,8 +121,7 @@ class CatalogTxn:
         self.nodes: dict[str, Node | None] = {}
         self.instances: dict[Key, Instance | None] = {}
         self._deregistered: list[str] = []
-        self._named: list[Key] = []
-        """The records that the operations name. One that is absent must still be so at the commit."""
+        self._operations = operations
         self._backend = backend
         self._authorizer = authorizer
         self._written: set[tuple[str, str, str]] = set()
@@ -136,10 +140,18 @@ class CatalogTxn:
 
     def write_to(self, transaction: Transaction) -> None:
         """Add the reads and writes. A member's node and service are derived; a read stores neither."""
-        for key in (*map(node_key, self.nodes), *self.instances, *self._named):
-            transaction.record(key)
+        # Each name or ID must still lead to the same record at the commit, or to none.
+        for operation in self._operations:
+            transaction.node(operation.node)
+            if operation.kind == "Node":
+                transaction.node_with_id(operation.id)
+            elif operation.kind == "Service":
+                transaction.service(operation.node, operation.id)
+            else:
+                transaction.holder(operation.node, operation.id)
+                transaction.service(operation.node, operation.service)
         for key, instance in self.instances.items():
-            before = transaction.instance(key)
+            before = transaction.instance(key) if instance is not None else self._backend.catalog.instance(key)
             if before is not None and is_imported(before) and instance is not before:
                 raise EditRejectedError(f"{key.id} was registered by a Curator client, and only it can change it")
         for name in self._deregistered:
@@ -149,7 +161,7 @@ class CatalogTxn:
                 is_member = not node.agent and name in self._backend.registry.members.alive
                 transaction.set(node.key, without_check(node, SERF_HEALTH) if is_member else unless_implied(node))
         for key, instance in self.instances.items():
-            if instance is None or instance.modified == _CHANGED:
+            if key.node not in self._deregistered if instance is None else instance.modified == _CHANGED:
                 transaction.set(key, instance)
 
     def results(self, index: int) -> list[tuple[int, JsonObject]]:
@@ -184,13 +196,10 @@ class CatalogTxn:
         return catalog.instance(record.key) if isinstance(record, Instance) else catalog.nodes().get(record.name)
 
     def _node(self, name: str) -> Node | None:
-        known = next((key for key in self.nodes if key.lower() == name.lower()), None)
-        if known is not None:
-            return self.nodes[known]
+        if known := [node for key, node in self.nodes.items() if key.lower() == name.lower()]:
+            return next(filter(None, known), None)
         node = self._backend.node(name)
-        if node is None:
-            self._named.append(node_key(name))
-        else:
+        if node is not None:
             self.nodes[node.name] = node
         return node
 
@@ -206,13 +215,17 @@ class CatalogTxn:
         return [instance for key, instance in found.items() if instance is not None and key.node == node.name]
 
     def _service(self, node: Node | None, id_: str) -> Instance | None:
-        found = next((instance for instance in self._on_node(node) if instance.id == id_), None)
+        # Consul's own instance comes first. Only its ID ignores case.
+        matches = (one for one in self._on_node(node) if one.id == id_ or (one.source == SOURCE and _same(one.id, id_)))
+        found = min(matches, key=lambda one: one.source != SOURCE, default=None)
         return None if found is None else self.instances.setdefault(found.key, found)
 
     def _holder(self, node: Node | None, check: str) -> Node | Instance | None:
-        if node is None or node.check(check) is not None:
+        if node is None or find_check(node, check) is not None:
             return node
-        found = next((one for one in self._on_node(node) if any(known.id == check for known in checks_of(one))), None)
+        found = next(
+            (one for one in self._on_node(node) if any(_same(known.id, check) for known in checks_of(one))), None
+        )
         return None if found is None else self.instances.setdefault(found.key, found)
 
     def _put(self, before: Node | Instance | None, after: Node | Instance) -> Node | Instance:
@@ -241,7 +254,7 @@ class CatalogTxn:
 
     def _compare(self, operation: CatalogOperation, record: Node | Instance | None) -> None:
         """Fail a ``cas`` or ``delete-cas`` whose index is stale. For ``cas``, 0 means that nothing may exist."""
-        identity = operation.kind, operation.node.lower(), "" if operation.kind == "Node" else operation.id
+        identity = operation.kind, operation.node.lower(), "" if operation.kind == "Node" else operation.id.lower()
         if operation.verb in ("cas", "delete-cas"):
             if record is None:
                 matches = operation.verb == "cas" and not operation.modified
@@ -306,17 +319,15 @@ class CatalogTxn:
         if operation.verb.startswith("delete"):
             if found is not None:
                 self.instances[found.key] = None
-            elif node is not None:
-                self._named.append(Key(operation.service, operation.id, node.name))
             return
         if node is None:
             raise _FailedError("Missing node registration")
         assert isinstance(operation.value, Instance)
         new_instance = operation.value._replace(node=node.name)
         if found is not None and found.key != new_instance.key:
-            # The service has a new name, which is part of the record's key.
+            # The service has a new name, or its ID a new spelling.
             self.instances[found.key] = None
-            new_instance = new_instance._replace(checks=found.checks)
+            new_instance = new_instance._replace(checks=found.checks, created=found.created)
             found = None
         after = RegisterRequest(node, True, new_instance, (), {}).instance_edit(new_instance.key, found)
         assert after is not None
@@ -327,7 +338,7 @@ class CatalogTxn:
         holder = self._holder(node, operation.id)
         if operation.verb == "get":
             checks = () if holder is None else checks_of(holder) if isinstance(holder, Instance) else holder.checks
-            self._get(operation, holder, next((check for check in checks if check.id == operation.id), None))
+            self._get(operation, holder, next((check for check in checks if _same(check.id, operation.id)), None))
             return
         deletes = operation.verb.startswith("delete")
         target = self._service(node, operation.service) if operation.service else node
@@ -340,8 +351,9 @@ class CatalogTxn:
         self._compare(operation, holder)
         if not deletes and target is None:
             raise _FailedError(f"Missing {'node' if node is None else 'service'} registration")
-        if holder is not None and (deletes or holder is not target):
-            self._put(holder, holder._replace(checks=tuple(one for one in holder.checks if one.id != operation.id)))
+        if holder is not None and (deletes or holder is not target or holder.check(operation.id) is None):
+            removed = self._put(holder, without_check(holder, operation.id))
+            target = removed if holder is target else target
         if target is not None and not deletes:
             assert isinstance(operation.value, Check)
             self._get(operation, self._put(target, target.with_check(operation.value)), operation.value)
