@@ -17,6 +17,7 @@ from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.rpc import protocol
 from quorate.net.backlog import UNREAD_MAX
+from quorate.registry.state import transaction
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
 REGISTER = "/v1/agent/service/register"
@@ -349,12 +350,36 @@ def test_a_full_sync_repairs_the_catalog_and_adopts_overridden_tags() -> None:
     assert checks == {SERF_HEALTH: "", "disk": "ttl", "service:db": "ttl", "service:web": "ttl"}
 
 
-def test_node_checks_that_are_too_large_do_not_block_a_service() -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("service", ["", "web"])
+def test_a_check_fails_in_the_catalog_however_much_output_its_siblings_have(service: str) -> None:
+    cluster, agent = settled(check_output_max_size=1 << 20, check_update_interval=0.0)
+    server, names = cluster.leader, [f"c{number}" for number in range(10)]
+
+    def statuses() -> list[str]:
+        holder = web(server) if service else server.registry.catalog.nodes().get("a")
+        return [check.status for check in (holder.checks if holder else ()) if check.id in names]
+
+    for name in names:
+        agent.put("/v1/agent/check/register", {"Name": name, "TTL": "1h", "ServiceID": service})
+    for name in names:
+        # Together, the outputs exceed the size of a command.
+        agent.put(f"/v1/agent/check/update/{name}", {"Status": PASSING, "Output": "\x01" * 80_000})
+    agent.put("/v1/agent/check/fail/c0")
+    expected = [CRITICAL, *[PASSING] * 9]
+    cluster.world.until(lambda: statuses() == expected, 5)
+    server.put("/v1/catalog/deregister", {"Node": "a"})
+    cluster.world.until(lambda: statuses() == expected, 10)
+
+
+def test_a_refused_item_is_sent_again_and_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, agent = settled()
-    for number in range(11):
-        agent.put("/v1/agent/check/register", {"Name": f"c{number}", "TTL": "1h", "Notes": "x" * 50_000})
-    cluster.servers[0].put("/v1/catalog/deregister", {"Node": "a", "ServiceID": "web"})
-    cluster.world.until(lambda: web(cluster.servers[0]), 5)
+    with monkeypatch.context() as patch:
+        patch.setattr(transaction, "RECORD_MAX", 100_000)
+        for name, notes in (("large", "x" * 200_000), ("small", "")):
+            agent.put("/v1/agent/check/register", {"Name": name, "TTL": "1h", "Notes": notes})
+        assert [one["CheckID"] for one in agent.get("/v1/health/state/critical")] == ["small"]
+    cluster.world.until(lambda: cluster.leader.registry.catalog.nodes()["a"].check("large"), 20)
 
 
 def test_output_is_deferred_and_an_idle_agent_writes_nothing() -> None:
@@ -444,8 +469,8 @@ def test_a_renamed_agent_loses_its_old_node() -> None:
     agent.kill()
     agent.config = agent.config._replace(node_name="b")
     agent.start()
-    cluster.world.until(lambda: not serf(cluster.servers[0]))
-    assert [one["Node"] for one in agent.get("/v1/catalog/service/web")] == ["b"]
+    cluster.world.until(lambda: [one["Node"] for one in cluster.leader.get("/v1/catalog/service/web")] == ["b"], 5)
+    assert not serf(cluster.leader)
 
 
 def test_no_agent_gets_the_node_of_an_address() -> None:
@@ -531,6 +556,8 @@ def test_only_the_agent_that_joined_acts_for_its_node() -> None:
     body |= {"epoch": "other", "process": "other", "secret": "other"}
     for path in (protocol.HEARTBEAT, protocol.INVENTORY, protocol.LEAVE):
         assert server.request("POST", path, body).status != 200
+    renamed = body | {"member": agent.link.member._replace(name="b")}
+    assert server.request("POST", protocol.HEARTBEAT, renamed).status == protocol.CONFLICT
     assert serf(server) == PASSING
     # An agent that has lost its disk joins once its node has failed.
     agent.kill()

@@ -29,6 +29,8 @@ _FULL_SYNC_INTERVAL: Final = 60_000 * MILLISECOND
 """A periodic full sync follows the previous one after one to two times this long, as in Consul."""
 _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 128 << 10
+_RETRY_INTERVAL: Final = 15_000 * MILLISECOND
+"""An item that the servers have refused is sent again after this time."""
 _IMMEDIATE_ATTEMPTS: Final = 2
 """After this many failures in a row, a sync is tried only once per heartbeat."""
 
@@ -66,6 +68,9 @@ class Syncer:
         self._dirty: dict[str, None] = {}
         self._deferred: dict[str, int] = {}
         """The groups in which only output has changed, with the time at which it is due."""
+        self._refused: dict[Item, _Entry | None] = {}
+        """The writes and removals that the servers have refused. They wait for ``_retry_at``, unless they change."""
+        self._retry_at = 0
         self._epoch = ""
         """Empty if the next full sync needs a new one."""
         self._full_sync_at = 0
@@ -123,6 +128,9 @@ class Syncer:
         if not self._busy and sent_at > self._idle_since and response["fingerprint"] != self._fingerprint:
             self._full_sync_at = 0
         self._dirty |= {key: None for key, due in self._deferred.items() if due <= now}
+        if now >= self._retry_at:
+            self._dirty |= dict.fromkeys(map(_group_of, self._refused))
+            self._refused.clear()
         self._schedule()
 
     def _schedule(self) -> None:
@@ -189,11 +197,12 @@ class Syncer:
     def _compare(self, inventory: Mapping[str, Any]) -> None:
         """Learn what the catalog has, and mark everything that differs."""
         self._fingerprint = inventory["fingerprint"]
+        self._refused.clear()
         self._full_sync_at = self._env.now() + _FULL_SYNC_INTERVAL + self._env.random.randrange(_FULL_SYNC_INTERVAL)
         digests: dict[Item, str] = {}
         for name, id_, hashed, tags in inventory["items"]:
             digests[name, id_] = hashed
-            self._synced.setdefault(id_ if name else "", {}).setdefault((name, id_), _UNKNOWN)
+            self._synced.setdefault(_group_of((name, id_)), {}).setdefault((name, id_), _UNKNOWN)
             if tags is not None:
                 self._adopt_tags((name, id_), tuple(tags))
         # An item that is not listed may just be hidden by ACLs, so it stays known until its removal is confirmed.
@@ -221,28 +230,33 @@ class Syncer:
 
     def _push(self) -> None:
         batch: list[list[Any]] = []
-        taken: dict[str, _Group] = {}
-        size = 0
-        while self._dirty and len(batch) < _BATCH_ITEMS and size < _BATCH_BYTES:
+        taken: dict[Item, _Entry | None] = {}
+        size, full = 0, False
+        while self._dirty and not full:
             key = next(iter(self._dirty))
             local = self._local(key)
-            changes = self._changes(key, local)
-            size += sum(len(text or "") + 4 * len(name + id_) for name, id_, text, _, _ in changes)
-            if batch and changes and (size > 2 * _BATCH_BYTES or not key or "" in taken):
-                break  # The node and large records are sent alone, so that the servers' size limit affects no other.
-            del self._dirty[key]
-            if changes:
-                taken[key] = local
-                batch += changes
-                self._deferred.pop(key, None)
+            for change in self._changes(key, local):
+                name, id_, text, _, _ = change
+                if (name, id_) in self._refused and self._refused[name, id_] == local.get((name, id_)):
+                    continue
+                size += len(text or "") + 4 * len(name + id_)
+                # A large item is sent alone, so that the servers' size limit affects no other.
+                if full := bool(batch) and (size > _BATCH_BYTES or len(batch) == _BATCH_ITEMS):
+                    break
+                batch.append(change)
+                taken[name, id_] = local.get((name, id_))
+            else:
+                del self._dirty[key]
         if not batch:
             self._failures = 0
             self._release()
             return
-        for key, local in taken.items():
-            # If the outcome stays unknown, these items must still be removed later, with their tokens.
-            for item, entry in local.items():
-                self._synced.setdefault(key, {}).setdefault(item, _Entry(None, entry.token))
+        for item, entry in taken.items():
+            if _group_of(item) not in self._dirty:
+                self._deferred.pop(_group_of(item), None)
+            if entry is not None:
+                # If the outcome stays unknown, this item must still be removed later, with its token.
+                self._synced.setdefault(_group_of(item), {}).setdefault(item, _Entry(None, entry.token))
         pushed = partial(self._pushed, taken, 0 if self._dirty else len(self._waiting))
         self._send(protocol.SYNC, {"fingerprint": self._fingerprint, "items": batch}, pushed)
 
@@ -272,20 +286,30 @@ class Syncer:
             self._deferred[key] = now + interval // 2 + self._env.random.randrange(interval)
         return self._deferred.get(key, now) <= now
 
-    def _pushed(self, taken: dict[str, _Group], waiting: int, result: Mapping[str, Any]) -> None:
+    def _pushed(self, taken: dict[Item, _Entry | None], waiting: int, result: Mapping[str, Any]) -> None:
         self._fingerprint, self._failures = result["fingerprint"], 0
         if result["drift"]:
             self._full_sync_at = min(self._full_sync_at, self._env.now() + protocol.HEARTBEAT_INTERVAL)
-        for key, local in taken.items():
-            if local:
-                self._synced[key] = local
+        refused = {(name, id_): error for name, id_, error in result["errors"]}
+        for item, entry in taken.items():
+            (name, id_), key = item, _group_of(item)
+            group = self._synced.setdefault(key, {})
+            self._refused.pop(item, None)
+            if item in refused:
+                self._refused[item], self._retry_at = entry, self._env.now() + _RETRY_INTERVAL
+                what = f"service {id_!r}" if name else f"check {id_!r}" if id_ else "the node's metadata"
+                log.warning("the servers refuse the update of %s, which will be retried: %s", what, refused[item])
+            elif entry is not None:
+                group[item] = entry
             else:
-                self._synced.pop(key, None)
-        # As in Consul, a refused item counts as synced until the next full sync.
-        for name, id_, error in result["errors"]:
-            what = f"service {id_!r}" if name else f"check {id_!r}" if id_ else "the node's metadata"
-            log.warning("the servers refuse the update of %s: %s", what, error)
+                group.pop(item, None)
+            if not group:
+                del self._synced[key]
         self._release(waiting)
+
+
+def _group_of(item: Item) -> str:
+    return item[1] if item[0] else ""
 
 
 def _without_output(record: Record) -> Record:
