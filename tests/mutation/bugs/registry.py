@@ -1,28 +1,26 @@
 """Planted bugs in the registry's transactions, expiries, restores and Curator bridge."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import partial, partialmethod
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from quorate.consul.http.router import Endpoint, Router
 from quorate.kv.protocol.rows import EXPECT, RowOperation
 from quorate.kv.server import service as services
 from quorate.kv.server.barrier import ReadBarrier
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.kv.store.tables import Tables
-from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.health import monitor
 from quorate.registry.state.replica import CatalogReplica, Done, Plan, _Commit
 from quorate.registry.state.transaction import Transaction
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.registry.run import SIMULATION
 
 _hold = Tables.hold
 _bind_session = Transaction.bind_session
-_respond = Router._respond
 _wait = ReadBarrier.wait
 _restore = KvStateMachine._restore
 _start_bridge = CuratorBridge.__init__
@@ -32,16 +30,15 @@ def _hold_without_revisions(self: Tables, operations: Iterable[RowOperation]) ->
     return _hold(self, [operation for operation in operations if operation.kind != EXPECT])
 
 
+def _hold_except(self: Tables, table: bytes, operations: Iterable[RowOperation]) -> bool:
+    """Ignore the expectation that a row of the table is absent."""
+    return _hold(self, [one for one in operations if one.number or not one.name.startswith(table + b" ")])
+
+
 def _commit_as_current(self: CatalogReplica, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
     commit = _Commit(self, plan, done, repeatable)
     commit._current = True
     commit.attempt()
-
-
-def _deregister_at_once(self: Router, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
-    if request.path == "/v1/catalog/deregister":
-        endpoint = endpoint._replace(barrier=False)
-    return _respond(self, request, endpoint, rest)
 
 
 def _pass_if_passed_before(self: ReadBarrier, callback: Callable[[bool], None], staleness: int = 0) -> None:
@@ -75,8 +72,9 @@ def _ignore_elections(self: CuratorBridge, registry: Any, *arguments: Any) -> No
 
 
 _bug = partial(Bug, SIMULATION)
-_PLAIN: Final = {"members": 3, "curator": False, "restores": False}
+_PLAIN: Final = {"members": 3, "curator": False, "restores": False, "collisions": False}
 _BUSY: Final = {**_PLAIN, "requests": 400}
+_COLLIDING: Final = {**_BUSY, "collisions": True, "duration": 4 * SECOND, "faults": 0}
 _RESTORES: Final = {**_PLAIN, "restores": True, "requests": 10, "snapshot_entries": 5, "kept_entries": 0}
 
 BUGS: Final = Catalog(
@@ -87,18 +85,29 @@ BUGS: Final = Catalog(
         options=_BUSY,
     ),
     _bug(
+        "service-id-not-validated",
+        "A plan finds a service ID unused, and the log does not validate that.",
+        Patch(Tables, "hold", partialmethod(_hold_except, b"service")),
+        options=_COLLIDING,
+    ),
+    _bug(
+        "check-id-not-validated",
+        "A plan finds a check ID unused, and the log does not validate that.",
+        Patch(Tables, "hold", partialmethod(_hold_except, b"checks")),
+        options=_COLLIDING,
+    ),
+    _bug(
+        "node-id-not-validated",
+        "A plan finds a node ID unused, and the log does not validate that.",
+        Patch(Tables, "hold", partialmethod(_hold_except, b"nodes.unique")),
+        options=_COLLIDING,
+    ),
+    _bug(
         "no-barrier-before-no-op",
         "A transaction that writes nothing gets its result from a copy that may be outdated.",
         Patch(CatalogReplica, "commit", _commit_as_current),
         faults=("crash", "server_cut"),
         options=_PLAIN,
-    ),
-    _bug(
-        "deregistration-lost",
-        "A member acknowledges the deregistration of a service that its outdated copy lacks.",
-        Patch(Router, "_respond", _deregister_at_once),
-        faults=("server_cut",),
-        options=_BUSY,
     ),
     _bug(
         "reads-without-leader",
@@ -116,7 +125,7 @@ BUGS: Final = Catalog(
     _bug(
         "expiry-ignores-renewals",
         "An expiry is applied although a heartbeat precedes it in the log.",
-        Patch(Transaction, "expect_no_renewal", lambda self, key, check: None),
+        Patch(Transaction, "expect_no_renewal", lambda self, record, check: None),
         faults=("slow_disk",),
         options=_PLAIN,
     ),

@@ -19,10 +19,17 @@ def test_fixed_seeds_violate_no_invariant() -> None:
 
 
 def test_locks_keys_and_registrations_are_linearizable_under_partitions() -> None:
-    faults = {"enabled": ["partition", "oneway", "server_cut"], "faults": 20}
+    faults = {"enabled": ["partition", "oneway", "server_cut"], "faults": 20, "collisions": False}
     totals = passed("registry", range(1, 5), 0.0, **faults, members=3, requests=400, curator=False, restores=False)
     assert {"history of consul-node: ok", "acquire: True", "lock_and_register: True"} <= set(totals.probes)
     assert "history of consul-node: unknown" not in totals.probes
+
+
+def test_writes_with_colliding_ids_are_linearizable() -> None:
+    options = {"enabled": ["server_cut", "crash"], "faults": 4, "duration": 5 * SECOND, "collisions": True}
+    totals = passed("registry", range(1, 3), 0.0, **options, members=3, requests=300, curator=False, restores=False)
+    assert {"history of consul-catalog: ok", "create_service: True", "create_check: False"} <= set(totals.probes)
+    assert "history of consul-catalog: unknown" not in totals.probes
 
 
 def test_restores_are_atomic_while_leaders_fail() -> None:

@@ -6,7 +6,7 @@
 import json
 from base64 import b64decode, b64encode
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from quorate.consul.errors import NO_LEADER
 from quorate.net.http.message import Response
 from quorate.registry.state.records import CRITICAL, PASSING
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
-from quorate.simulation.registry.model import READS, WRITES, NodeModel
+from quorate.simulation.registry.model import READS, WRITES, State, StepModel
 from quorate.simulation.registry.world import World
 from quorate.verification.checkers import linearizability
 from quorate.verification.checkers.models import Model
@@ -26,7 +26,9 @@ _UNKNOWN_MAX: Final = 3
 """After this many writes with unknown outcome, the clients move on to a new node and key."""
 _CONFIGURATIONS_MAX: Final = 200_000
 _REFUSALS: Final = (b"invalid session", b"Missing node registration", b"Missing check", b"is in critical state")
-_MIX: Final = (*[*READS] * 3, *WRITES, *("register", "deregister", "set_check", "create_session", "acquire") * 2)
+
+ClientRequest = tuple[tuple[object, ...], str, object, Callable[[Any], Any]]
+"""The model's arguments, the method and target, the body, and a function that makes the result of the response's."""
 
 
 def check_history(world: World, history: History, model: Model) -> None:
@@ -40,11 +42,18 @@ def check_history(world: World, history: History, model: Model) -> None:
 class Clients:
     """The workload and its checker."""
 
+    model = StepModel("consul-node", State(), READS, WRITES)
+    mix: tuple[str, ...] = (
+        *[*READS] * 3,
+        *WRITES,
+        *("register", "deregister", "set_check", "create_session", "acquire") * 2,
+    )
+
     def __init__(self, world: World) -> None:
         self.active = True
         self.in_flight: Counter[tuple[int, str]] = Counter()
         self._world = world
-        self._stream = RandomStream(world.seed, "clients")
+        self.stream = RandomStream(world.seed, "clients")
         self._history = History(lambda: world.scheduler.now)
         self._numbers = count(1)
         self._node = "n0"
@@ -55,25 +64,32 @@ class Clients:
         """Send requests. Many follow each other so closely that they conflict."""
         if not self.active:
             return
-        world, stream = self._world, self._stream
+        world, stream = self._world, self.stream
         if self._unknown[self._node] >= _UNKNOWN_MAX:
             self._node, self._sessions = f"n{len(self._unknown)}", []
-        sid, name = stream.choice(world.servers), stream.choice(_MIX)
-        if world.process(sid) is not None and self.in_flight[sid, _queue(name)] < _IN_FLIGHT_MAX:
+        sid, name = stream.choice(world.servers), stream.choice(self.mix)
+        if world.process(sid) is not None and self.in_flight[sid, self._queue(name)] < _IN_FLIGHT_MAX:
             self._send(sid, name)
         mean = 2 * world.options["duration"] // world.options["requests"]
         world.scheduler.after(stream.around(MILLISECOND if stream.chance(0.5) else mean), self.start)
 
     def check(self) -> None:
         """Check the history."""
-        check_history(self._world, self._history, NodeModel())
+        check_history(self._world, self._history, self.model)
+
+    def requests(self, group: str, number: int, session: str) -> Mapping[str, ClientRequest]:
+        """Return a request for each operation of the model. Each ``group`` has a history of its own."""
+        return _requests(group, number, session, self.stream.choice((PASSING, PASSING, PASSING, CRITICAL)))
+
+    def _queue(self, name: str) -> str:
+        """Return an operation's queue. A member that holds writes for lack of a leader still gets other requests."""
+        return "read" if name in self.model.reads else name if name == "deregister" else "write"
 
     def _send(self, sid: int, name: str) -> None:
-        node, sessions, stream, queue = self._node, self._sessions, self._stream, (sid, _queue(name))
+        node, sessions, stream, queue = self._node, self._sessions, self.stream, (sid, self._queue(name))
         session = stream.choice(sessions[-2:]) if sessions else ""
-        status = stream.choice((PASSING, PASSING, PASSING, CRITICAL))
-        requests = _requests(node, next(self._numbers), session, status)
-        if not session and session in requests[name][0]:
+        requests = self.requests(node, next(self._numbers), session)
+        if not session and session in requests[name][0] and "create_session" in requests:
             name = "create_session"
         arguments, line, body, parse = requests[name]
         operation = self._history.invoke(f"m{sid}", name, node, arguments)
@@ -90,7 +106,7 @@ class Clients:
                 self._world.probe(f"{name}: {bool(result)}")
             elif response is not None and any(text in response.body for text in _REFUSALS):
                 self._history.end(operation, "ok", False)
-            elif name in READS or (response is not None and response.body == NO_LEADER.encode()):
+            elif name in self.model.reads or (response is not None and response.body == NO_LEADER.encode()):
                 self._history.end(operation, "fail")
             else:
                 self._history.end(operation, "unknown")
@@ -101,16 +117,7 @@ class Clients:
         self._world.request(sid, line, body, responded)
 
 
-def _queue(name: str) -> str:
-    """Return the queue of an operation. A member that holds writes for lack of a leader still gets other requests."""
-    return "read" if name in READS else name if name == "deregister" else "write"
-
-
-_Request = tuple[tuple[object, ...], str, object, Callable[[Any], Any]]
-"""The model's arguments, the method and target, the body, and a function that makes the result of the response's."""
-
-
-def _requests(node: str, number: int, session: str, status: str) -> dict[str, _Request]:
+def _requests(node: str, number: int, session: str, status: str) -> dict[str, ClientRequest]:
     """Return the request for each operation of the model. The key and the service are named after the node."""
     register, deregister, txn = "PUT /v1/catalog/register", "PUT /v1/catalog/deregister", "PUT /v1/txn"
     host, service = {"Node": node, "Address": "10.1.0.2"}, {"Service": node, "ID": node, "Port": number}

@@ -1,6 +1,6 @@
 """The sequential specification of a node with one service and one check, its sessions, and one key that they lock."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.registry.state.records import PASSING
@@ -76,18 +76,22 @@ WRITES: Final[dict[str, Callable[..., Outcome]]] = {
     "lock_and_register": _lock_and_register,
     "put_and_register": _put_and_register,
 }
-_STEPS: Final = [*READS.values(), *WRITES.values()]
+_Steps = Mapping[str, Callable[..., tuple[Any, object]]]
 
 
-class NodeModel(Model):
-    """An operation's value is the tuple of its arguments. That of ``create_session`` has the new session's ID."""
+class StepModel(Model):
+    """A model whose operations are functions of the state and their arguments, which return a state and a result.
 
-    name = "consul-node"
-    initial = State()
-    pure = frozenset(range(len(READS)))
+    An operation's value is the tuple of its arguments. That of ``create_session`` has the new session's ID.
+    """
 
-    def __init__(self) -> None:
-        self.codes = {name: code for code, name in enumerate([*READS, *WRITES])}
+    def __init__(self, name: str, initial: Hashable, reads: _Steps, writes: _Steps) -> None:
+        self.name = name
+        self.initial = initial
+        self.reads = reads
+        self.pure = frozenset(range(len(reads)))
+        self.codes = {name: code for code, name in enumerate([*reads, *writes])}
+        self._steps = [*reads.values(), *writes.values()]
 
     def calls(self, operation: Operation, code: int) -> Iterator[Call]:
         # No client can use a session whose ID was lost.
@@ -96,10 +100,10 @@ class NodeModel(Model):
             yield Call(operation, code, operation.value, operation.result)
 
     def step(self, state: Any, call: Call) -> Any:
-        after, result = _STEPS[call.code](state, *call.argument)
+        after, result = self._steps[call.code](state, *call.argument)
         if call.known and result != call.seen:
             return INCONSISTENT
         return state if after == state else after
 
     def explain(self, state: Any, call: Call) -> str:
-        return f"it returned {call.seen}, expected {_STEPS[call.code](state, *call.argument)[1]}"
+        return f"it returned {call.seen}, expected {self._steps[call.code](state, *call.argument)[1]}"

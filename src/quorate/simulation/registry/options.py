@@ -42,6 +42,7 @@ def draw(seed: int) -> dict[str, Any]:
         "restores": restores,
         "enabled": nemesis.enabled(seed, FAULTS),
         "faults": stream.between(1, 20),
+        "collisions": stream.chance(0.3),
     }
 
 

@@ -1,7 +1,8 @@
 """One run of the registry: clients use any member under faults; then all members must agree.
 
-The invariants are in ``world``, ``heartbeats``, ``clients``, ``restores`` and ``curator``. Those of the store are
-checked too. In the end, all members have the same catalog, and every blocking query has returned the last change.
+The invariants are in ``world``, ``heartbeats``, ``clients``, ``collisions``, ``restores`` and ``curator``. Those of the
+store are checked too. In the end, all members have the same catalog, and every blocking query has returned the last
+change.
 """
 
 from functools import partial
@@ -14,6 +15,7 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.registry import options as swarm
 from quorate.simulation.registry.clients import Clients
+from quorate.simulation.registry.collisions import CollidingClients
 from quorate.simulation.registry.curator import Curator
 from quorate.simulation.registry.faults import Nemesis
 from quorate.simulation.registry.heartbeats import Heartbeats
@@ -54,7 +56,7 @@ class Run(run.Run[World]):
         world = self.world
         self.logged = world.logged
         self._heartbeats = Heartbeats(world)
-        self._clients = Clients(world)
+        self._clients = CollidingClients(world) if options["collisions"] else Clients(world)
         self._restores = Restores(world) if options["restores"] else None
         self._curator = Curator(world) if options["curator"] else None
         self._readers = [BlockingReader(world, target) for target in _WATCHED]
