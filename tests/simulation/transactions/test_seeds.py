@@ -163,7 +163,8 @@ def test_failovers_lose_no_branch_without_a_report(seeds: range) -> None:
 def test_errors_after_their_effect(seeds: range) -> None:
     """The seeds take turns with the places of the log, and with a single branch, which commits in one phase."""
     setups: list[dict[str, object]] = [{"log_in": log_in, "postgres": 1} for log_in in ("", "postgres", "mariadb")]
-    setups += [{"mysql": True}, *[{"postgres": count, "mariadb": 1 - count, "kafka": False} for count in (0, 1)]]
+    setups.append({"mysql": True})
+    setups += [{"postgres": count, "mariadb": 1 - count, "kafka": False} for count in (0, 1)]
     for seed in seeds:
         options = {"enabled": ["late_errors", "votes_no"], "late_error_rate": 0.05, "transactions": 15}
         assert not SIMULATION.run(seed, options | setups[seed % len(setups)]).failure, seed
