@@ -174,6 +174,30 @@ def test_minority_does_not_overrule_the_leader_however_low_the_quorum_is() -> No
     for sid in deployment.world.sentinels:
         deployment.master(sid).config.quorum = 1
     assert not deployment.check(Partition(["aM"]))
+    deployment.run_for(3 * SECOND)
+    sid = deployment.sids["a"]
+    obstacle = deployment.monitor(sid).health(deployment.master(sid)).obstacle
+    assert obstacle is not None, "the master is in ODOWN and is not replaced, but the health check passes"
+    assert obstacle.cause == "delayed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("master_returns", [True, False])
+def test_quorum_that_regains_a_replica_first_gets_time_to_reconnect_to_the_master(master_returns: bool) -> None:
+    deployment = Deployment()
+    world, sids, master = deployment.world, deployment.sids, deployment.world.strict.agreed.master
+    for name in "Mxy":
+        block(deployment, sids[name], sids["a"], sids["b"])
+    until_all_say(deployment, "no-replica", "is down for a quorum")
+    deployment.run_for(2 * SECOND)
+    for name in "ab":
+        world.network.unblock(world.machines[sids[name]], world.machines[sids["x"]])
+        world.network.unblock(world.machines[sids["x"]], world.machines[sids[name]])
+    deployment.run_for(2 * SECOND)
+    if master_returns:
+        world.network.heal()
+    deployment.run_for(5 * SECOND)
+    assert (world.strict.agreed.master == master) == master_returns
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from quorate.sentinel.monitor import health
 from quorate.sentinel.monitor.agreement.channel import Status
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING
-from quorate.sentinel.monitor.instances import S_DOWN, Master
+from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import reachability
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
@@ -82,8 +82,11 @@ class Findings:
         note = b"" if channel is None else channel.status.note
         if not note:
             return Obstacle(health.NO_LEADER, "the new leader has not checked the servers yet")
+        if note == POSSIBLE:
+            # A quorum that is a minority does not overrule the leader, which then has no finding.
+            return health.overdue_obstacle(self._master, self._env.now()) if self._master.flags & O_DOWN else None
         cause, _, reason = note.decode("utf-8", "replace").partition(" ")
-        return None if note == POSSIBLE else Obstacle(cause, reason)
+        return Obstacle(cause, reason)
 
     def note(self, agreement: Agreement, check: SetCheck | None, down: list[str]) -> bytes:
         """Return the note for the other voters. ``down`` has the run ids of the members that are down here."""

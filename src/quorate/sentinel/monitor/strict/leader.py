@@ -55,6 +55,8 @@ RESIGN_AFTER_MS = 5000
 OVERRULE_AFTER = 1200 * MILLISECOND
 """The time for which the other sentinels must have lost a master that the leader reaches. It exceeds two of their
 polls, so that their notes also cover the replicas."""
+RECONNECT_TIME = 4000 * MILLISECOND
+"""The time in which sentinels that reach a replica again can also reconnect to the master, if a partition has ended."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")
 
@@ -111,6 +113,8 @@ class Leader:
         """By run id, the time since which a replica has had the password, but no link."""
         self._overruled_at = 0
         """The time since which the master has been down for a quorum of the others and the set is unchanged, or 0."""
+        self._unreached_at: dict[str, int] = {}
+        """By run id, the last time at which a replica was down for that quorum too."""
         self._commit_deadline = 0
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
@@ -488,11 +492,16 @@ class Leader:
     def _begin_failover(self, master: SetMember) -> bool:
         now = self._env.now()
         self._overruled_at = (self._overruled_at or now) if self._servers.down_for_quorum(master.runid) else 0
+        self._unreached_at = {
+            one.runid: now if self._servers.down_for_quorum(one.runid) else self._unreached_at.get(one.runid, 0)
+            for one in (self._view.replicas if self._overruled_at else ())
+        }
         if self._is_down(master):
             due = now >= self._master.retry_at or isinstance(self._successor(), Successor)
         elif self._overruled_for() > OVERRULE_AFTER and now >= self._master.retry_at:
             # The master may still confirm writes, and each attempt interrupts that. The notes cover only members.
-            due = isinstance(successor := self._successor(), Successor) and successor.member is not None
+            member = successor.member if isinstance(successor := self._successor(), Successor) else None
+            due = member is not None and now - self._unreached_at[member.runid] > RECONNECT_TIME
         else:
             return False
         if due:
