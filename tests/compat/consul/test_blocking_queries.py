@@ -1,7 +1,9 @@
 """Parks a query on every blocking endpoint of Consul and of Quorate, makes one change, and compares which ones wake.
 
-A query must wake if its result changes. It must not wake otherwise, except for those in ``BROAD`` where Consul's index
-changes too. A slow machine cannot fail the test: it waits only for responses that must come.
+A query must wake if its result changes, and if a fresh read has a higher index. Its index may change without the result
+only if Consul's does, if the result is empty, or if the query is in ``COARSE``.
+
+A slow machine cannot fail the test: it waits only for responses that must come.
 """
 
 import http.client
@@ -17,7 +19,7 @@ from typing import Any, NamedTuple
 import pytest
 from tests.support import consul
 from tests.support.clusters import running_cluster
-from tests.support.consul_agents import Consul
+from tests.support.consul_agents import QUORATE, Agents, Consul
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 from tests.support.registry_nodes import RegistryNodes
@@ -27,6 +29,7 @@ from quorate.testing import Registry
 TIMEOUT = 120
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
+NO_ID = "11111111-1111-1111-1111-111111111111"
 QUERIES = (
     *("kv/a/1", "kv/a/2", "kv/a/?recurse", "kv/b/?recurse", "kv/a/?keys", "kv/?keys&separator=/", "kv/a/1?stale"),
     *("session/list", "session/node/{me}", "session/node/n2", "session/info/{s1}"),
@@ -37,13 +40,19 @@ QUERIES = (
     *("health/state/any", "health/state/critical", "health/state/warning", "health/state/any?node-meta=rack:1"),
     *("event/list", "event/list?name=deploy", "query", "query/{q1}"),
     *("acl/policies", "acl/tokens", "acl/policy/{p1}", "acl/token/{t1}", "acl/roles", "coordinate/nodes"),
-    "agent/service/local",
+    *("agent/service/local", "acl/token/self", "health/connect/web", "health/service/consul"),
+    # These never exist.
+    *("kv/none", "kv/none/?recurse", "kv/none/?keys", "kv/a/none/?recurse", f"session/info/{NO_ID}"),
+    *("catalog/service/none", "health/service/none", "health/checks/none", "catalog/node/none", "health/node/none"),
 )
-BROAD = {
-    *("kv/a/?keys", "kv/?keys&separator=/", "catalog/services", "health/service/web?passing"),
-    *("health/service/web?tag=v2", "health/state/any?node-meta=rack:1"),
+WHOLE_CATALOG = {
+    *("catalog/nodes", "catalog/services", "catalog/node/n1", "catalog/node/n2", "catalog/node-services/n1"),
+    *("health/node/n1", "health/node/n2", "health/service/consul"),
+    *(query for query in QUERIES if query.startswith("health/state/")),
 }
-"""The queries that show only a part of what they watch."""
+"""The queries that have the index of the whole catalog, and wake only for their part of it."""
+COARSE = ("acl/", "health/checks/", "health/service/consul")
+"""The prefixes of the queries whose index counts more changes than Consul's."""
 
 
 def node(name: str, address: str = "10.0.0.1", **fields: object) -> tuple[str, str, object]:
@@ -151,11 +160,17 @@ class Connection(http.client.HTTPConnection):
 
 
 class Outcome(NamedTuple):
-    """The queries whose result changed, those that woke, and those whose index changed."""
+    """The queries whose result changed, those that woke, those whose index changed, and those that found nothing."""
 
     changed: set[str]
     woken: set[str]
     advanced: set[str]
+    empty: set[str]
+
+    @property
+    def missed(self) -> set[str]:
+        """The queries that still wait, although a fresh read shows that they should have returned."""
+        return (self.changed | (self.advanced - WHOLE_CATALOG)) - self.woken
 
 
 class Observer:
@@ -210,16 +225,19 @@ class Observer:
             # Consul's agent receives its own event a moment later.
             wait_until(lambda: done.content["ID"] in str(main.call("GET", "event/list")), TIMEOUT, "the event arrives")
         self._settle()
-        outcome = Outcome(set(), {query for query in self._parked if self._has_response(query, 0)}, set())
+        outcome = Outcome(set(), {query for query in self._parked if self._has_response(query, 0)}, set(), set())
         for query, (connection, before) in list(self._parked.items()):
             after = main.call("GET", query.format(**self._ids))
             self._parked[query] = connection, after
+            if before.content in (b"", b"null", []) and not query.startswith("health/state/"):
+                outcome.empty.add(query)
             if after.position != before.position:
                 outcome.advanced.add(query)
             if after[:2] != before[:2]:
                 outcome.changed.add(query)
-                if self._has_response(query, self._timeout if query in outcome.advanced else 0):
-                    outcome.woken.add(query)
+            is_due = query in outcome.advanced and (query in outcome.changed or query not in WHOLE_CATALOG)
+            if self._has_response(query, self._timeout if is_due else 0):
+                outcome.woken.add(query)
             if query in outcome.woken:
                 self._parked.pop(query)[0].close()
         return outcome
@@ -232,7 +250,7 @@ def ours() -> Iterator[str]:
 
 
 def observe_consul(folder: Path) -> list[tuple[str, list[str], list[str]]]:
-    """Return each change with the queries whose result it changes, and those in ``BROAD`` whose index it changes."""
+    """Return each change with the queries whose result it changes, and the others whose index it changes."""
     # Coordinates would change at random times.
     settings = {**SETTINGS, "disable_coordinates": True, "limits": {"http_max_conns_per_client": 10_000}}
     with Consul(folder, settings=settings, token=ROOT) as original:
@@ -242,20 +260,34 @@ def observe_consul(folder: Path) -> list[tuple[str, list[str], list[str]]]:
         # Consul itself misses a change now and then, so the test does not wait for it.
         with closing(Observer(original.http, 0)) as queries:
             outcomes = [(f"{row[1]} {row[2]}", queries.observe(*row)) for row in CHANGES]
-    return [(change, sorted(one.changed), sorted(BROAD & one.advanced)) for change, one in outcomes]
+    return [(change, sorted(one.changed), sorted(one.advanced - one.changed)) for change, one in outcomes]
 
 
 def test_the_same_queries_wake_as_in_consul(ours: str, recording: Recording, tmp_path: Path) -> None:
     theirs = recording.responses(lambda: observe_consul(tmp_path / "consul"))
     differences = []
     with closing(Observer(ours, TIMEOUT)) as queries:
-        for row, (_, changed, broad) in zip(CHANGES, theirs, strict=True):
+        for row, (_, changed, advanced) in zip(CHANGES, theirs, strict=True):
             found = queries.observe(*row)
-            missed = found.changed.union(changed) - found.woken
-            needless = found.woken.difference(found.changed, changed, broad)
+            # Spring Cloud Consul watches its prefixes in turn, so one without keys must wake for a key of another.
+            without_keys = [query for query in advanced if "none/" in query]
+            missed = found.missed | ({*changed, *without_keys} - found.woken)
+            coarse = {query for query in found.advanced if query in found.empty or query.startswith(COARSE)}
+            needless = found.woken.difference(found.changed, changed, advanced, coarse)
             if missed or needless:
                 differences.append(f"{row[1:]}: missed {sorted(missed)}, needless {sorted(needless)}")
     assert not differences, "\n".join(differences)
+
+
+@pytest.mark.soak
+def test_queries_wake_through_a_client_agent(tmp_path: Path) -> None:
+    settings = {**SETTINGS, "limits": {"http_max_conns_per_client": 10_000}}
+    with Agents(tmp_path, QUORATE) as agents:
+        server = agents.server("server", settings=settings, token=ROOT)
+        client = agents.client("client", server, settings=settings, token=ROOT)
+        with closing(Observer(client.http, TIMEOUT)) as queries:
+            for row in CHANGES:
+                assert not queries.observe(*row).missed, row
 
 
 def test_consul_watch_hands_over_each_event_once(ours: str, tmp_path: Path) -> None:

@@ -33,6 +33,23 @@ def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: st
         assert parked.index > index
 
 
+@pytest.mark.parametrize("query", ["kv/b?", "kv/b/?recurse", "kv/gone/?keys", "kv/?recurse", "kv/y/?recurse"])
+def test_a_query_returns_as_soon_as_a_fresh_read_has_a_higher_index(query: str) -> None:
+    """The store has two shards. The keys from "m" on are in the second."""
+    with VirtualConsul(groups=2) as consul:
+        for method in ("PUT", "DELETE"):
+            consul.request(1, method, "/v1/kv/gone/1")
+        for write in ("PUT kv/a", "PUT session/create", "PUT kv/z", "DELETE kv/z", "PUT kv/b", "DELETE kv/b"):
+            index = consul.request(1, "GET", f"/v1/{query}").index
+            parked = consul.send(2, "GET", f"/v1/{query}&index={index}")
+            consul.advance(0.1)
+            consul.request(3, write.split()[0], f"/v1/{write.split()[1]}")
+            consul.advance(0.5)
+            fresh = consul.request(1, "GET", f"/v1/{query}").index
+            assert fresh >= index
+            assert (parked.response is not None) == (fresh > index), write
+
+
 def test_no_write_gets_the_index_of_an_empty_store() -> None:
     with VirtualConsul() as consul:
         assert consul.request(1, "PUT", "/v1/kv/a").json is True
@@ -58,13 +75,12 @@ def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
         put(catalog, Node(f"n{number}", checks=(Check("alive", status=PASSING),)))
         put(catalog, Instance(f"s{number}", "id", f"n{number}"))
         of_node = [make(f"n{number}") for make in (topics.node, topics.node_checks)]
-        of_service = [make(f"s{number}") for make in (topics.service, topics.service_checks, topics.service_health)]
-        for topic in (*of_node, *of_service):
+        for topic in (*of_node, *topics.of_service(f"s{number}")):
             watches.add([topic], lambda topic=topic: woken.append(topic))  # type: ignore[misc]
     put(catalog, Node("n7", checks=(Check("alive", status=PASSING),), owner="other", modified=5))
-    assert woken == []
+    assert woken == topics.of_service("s7")[:1]
     put(catalog, Node("n7", checks=(Check("alive", status=CRITICAL),), modified=6))
-    assert set(woken) == {topics.node_checks("n7"), topics.service_health("s7")}
+    assert set(woken) == {topics.node_checks("n7"), topics.of_service("s7")[0]}
 
 
 def test_a_check_of_a_servers_node_reaches_the_queries_of_the_service_consul() -> None:
@@ -73,7 +89,7 @@ def test_a_check_of_a_servers_node_reaches_the_queries_of_the_service_consul() -
     woken: list[bool] = []
     for name in ("client", "server"):
         put(catalog, Node(name, checks=(Check("alive", status=PASSING),)))
-    watches.add([topics.service_health("consul")], lambda: woken.append(True))
+    watches.add(topics.of_service("consul"), lambda: woken.append(True))
     for name in ("client", "server"):
         put(catalog, Node(name, checks=(Check("alive", status=CRITICAL),), modified=2))
         assert bool(woken) == (name == "server")

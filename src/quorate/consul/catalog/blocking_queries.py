@@ -7,7 +7,8 @@ from typing import Final
 from quorate.consul.catalog.acl_filter import AclFilter
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.topics import Topic, table
-from quorate.consul.http.blocking_query import BlockingQuery, ComparingQuery, QueryResult
+from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import mark_filtered
 from quorate.net.http.message import Pending, Request, Response, error_response
@@ -48,20 +49,22 @@ class CatalogQuery(BlockingQuery):
 def read_tables(
     backend: CatalogBackend, request: Request, tables: Sequence[Table], respond: Callable[[int], Response]
 ) -> Pending:
-    """Serve a blocking query on a part of these tables, which waits until that part changes.
+    """Serve a blocking query on these tables.
 
     ``respond`` builds the response for an index, and may raise HttpError.
     """
 
+    def response(index: int) -> Response:
+        try:
+            return respond(index)
+        except HttpError as error:
+            return error.response()
+
     def reader() -> QueryResult:
         index = max(backend.catalog.table_index(one.name) for one in tables)
-        return index, lambda: respond(index)
+        return index, lambda: response(index)
 
-    return _PartQuery(backend, request, [table(one.name) for one in tables], reader).start()
-
-
-class _PartQuery(ComparingQuery, CatalogQuery):
-    """A query on the catalog that waits until its own result changes."""
+    return CatalogQuery(backend, request, [table(one.name) for one in tables], reader).start()
 
 
 class SharedQuery:

@@ -1,7 +1,8 @@
 """The parts of the catalog that blocking queries wait for.
 
-A query waits on the topics that its result depends on, so a change neither wakes nor recomputes any other query. Topics
-decide only who wakes. As in Consul, the index of a response may also count changes that its result does not show.
+A query waits on the topics that its result depends on, so a change neither wakes nor recomputes any other query. A
+query on a service or a table wakes whenever its index moves. The other lists have the index of the whole catalog. As in
+Consul, they wake only for their own part, because each host may watch one, and each change would otherwise reach all.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,21 +26,20 @@ NODES: Final = Topic("nodes")
 """Any node, without its checks."""
 SERVICES: Final = Topic("services")
 """Any instance, without its checks."""
+ANY: Final = Topic("any")
+"""Any instance, node or check."""
+_LAST_INSTANCE: Final = Topic("last instance")
+"""The removal of a service's last instance, which moves the index of all services without instances."""
 
 
-def service(name: str) -> Topic:
-    """Return the topic of a service's instances and their nodes, without checks."""
-    return Topic("service", name.lower())
+def of_service(name: str) -> list[Topic]:
+    """Return the topics that move a service's index, whether or not it has instances."""
+    return [_service(name), _LAST_INSTANCE]
 
 
-def service_checks(name: str) -> Topic:
-    """Return the topic of the checks of a service's instances."""
-    return Topic("service checks", name.lower())
-
-
-def service_health(name: str) -> Topic:
+def _service(name: str) -> Topic:
     """Return the topic of a service's instances, their nodes, and the checks of both."""
-    return Topic("service health", name.lower())
+    return Topic("service", name.lower())
 
 
 def node(name: str) -> Topic:
@@ -102,7 +102,8 @@ class TopicWatches:
 
     def _instance_changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         if self._callbacks:
-            self._notify(_instance_topics(key, before, after))
+            emptied = () if key.service in self._catalog.services() else (_LAST_INSTANCE,)
+            self._notify((*_instance_topics(key, before, after), *emptied))
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         if self._callbacks:
@@ -122,25 +123,27 @@ class TopicWatches:
 
 
 def _instance_topics(key: Key, before: Instance | None, after: Instance | None) -> Iterator[Topic]:
+    yield from (ANY, _service(key.service))
     plain = [None if one is None else _definition(one)._replace(override="", reason="") for one in (before, after)]
     if plain[0] != plain[1]:
-        yield from (SERVICES, service(key.service), service_health(key.service), node(key.node))
+        yield from (SERVICES, node(key.node))
     old, new = ([] if one is None else checks_of(one) for one in (before, after))
     # A check shows the tags of its service.
     retagged = before is not None and after is not None and before.tags != after.tags
     changed = [*old, *new] if retagged else _changed_checks(old, new)
     if changed:
-        yield from (service_checks(key.service), service_health(key.service), *_check_topics(key.node, changed))
+        yield from _check_topics(key.node, changed)
 
 
 def _node_topics(name: str, services: Iterable[str], before: Node | None, after: Node | None) -> Iterator[Topic]:
+    yield from (ANY, *map(_service, services))
     if before is None or after is None or _definition(before) != _definition(after):
-        yield from (NODES, node(name), *map(service, services), *map(service_health, services))
+        yield from (NODES, node(name))
         old, new = (set() if one is None else set(one.meta.items()) for one in (before, after))
         yield from node_meta(sorted(old ^ new))
     changed = _changed_checks(() if before is None else before.checks, () if after is None else after.checks)
     if changed:
-        yield from (*map(service_health, services), *_check_topics(name, changed))
+        yield from _check_topics(name, changed)
 
 
 def _check_topics(node_name: str, changed: list[Check]) -> list[Topic]:

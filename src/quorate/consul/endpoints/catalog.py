@@ -109,7 +109,9 @@ class CatalogEndpoints:
             ready = not plain or backend.bodies.has(key, backend.index_of(service))
             return None if ready else self._entries.parts(backend.catalog.instances(service))
 
-        return SharedQuery(backend, [topics.service(service)], reader, parts).read(request, acl_filter.catalog_services)
+        return SharedQuery(backend, topics.of_service(service), reader, parts).read(
+            request, acl_filter.catalog_services
+        )
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/node/<name>``."""
@@ -143,9 +145,8 @@ class CatalogEndpoints:
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
             return encode_json(entry(node_json(node, backend.datacenter), found))
 
-        return read_list(
-            backend, request, [topics.node(name)], lambda: (backend.catalog.index, body), acl_filter.services_of_node
-        )
+        topic = topics.ANY if backend.node(name) is None else topics.node(name)
+        return read_list(backend, request, [topic], lambda: (backend.catalog.index, body), acl_filter.services_of_node)
 
     # ---- writes
 

@@ -65,7 +65,7 @@ class HealthEndpoints:
             cached = self._backend.bodies.has(key, catalog.index_of(service))
             return None if cached else self._entries.parts(catalog.instances(service))
 
-        return SharedQuery(self._backend, [topics.service_health(service)], reader, parts)
+        return SharedQuery(self._backend, topics.of_service(service), reader, parts)
 
     def _filtered_query(
         self,
@@ -91,12 +91,12 @@ class HealthEndpoints:
         def reader() -> tuple[int, Callable[[], bytes]]:
             return backend.cached_list(request, lambda: encode_json(entries()), service)
 
-        return read_list(backend, request, [topics.service_health(service)], reader, acl_filter.instances)
+        return read_list(backend, request, topics.of_service(service), reader, acl_filter.instances)
 
     def proxies(self, request: Request, rest: str) -> Pending:
         """List a service's Connect proxies, which is possible only if it has none."""
         require_no_mesh(self._backend, request, require_name(rest, "service name"))
-        return read_list(self._backend, request, [], lambda: (self._backend.catalog.index, lambda: b"[]"), None)
+        return read_list(self._backend, request, [], lambda: (1, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/checks/<service>``."""
@@ -108,7 +108,7 @@ class HealthEndpoints:
                 found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, topics.service_checks(service), entries, service)
+        return self._list(request, topics.of_service(service), entries, service)
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/node/<name>``."""
@@ -124,7 +124,7 @@ class HealthEndpoints:
                 found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, topics.node_checks(name), entries)
+        return self._list(request, [topics.ANY if backend.node(name) is None else topics.node_checks(name)], entries)
 
     def state(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/state/<state>``."""
@@ -146,10 +146,10 @@ class HealthEndpoints:
                         found += instance_checks_json(instance)
             return sorted([entry for entry in found if state in ("any", entry["Status"])], key=_by_id)
 
-        return self._list(request, topics.checks_in(state), entries)
+        return self._list(request, [topics.checks_in(state)], entries)
 
     def _list(
-        self, request: Request, topic: topics.Topic, entries: Callable[[], list[JsonObject]], service: str = ""
+        self, request: Request, wake: list[topics.Topic], entries: Callable[[], list[JsonObject]], service: str = ""
     ) -> Pending:
         """Respond with the checks that match ``?filter=`` and ``?node-meta=``, at the index of ``service``."""
         backend, meta = self._backend, node_meta(request)
@@ -163,7 +163,7 @@ class HealthEndpoints:
         def reader() -> tuple[int, Callable[[], bytes]]:
             return backend.cached_list(request, body, service)
 
-        return read_list(backend, request, [topic, *topics.node_meta(meta)], reader, acl_filter.checks)
+        return read_list(backend, request, [*wake, *topics.node_meta(meta)], reader, acl_filter.checks)
 
 
 def _by_id(entry: JsonObject) -> tuple[str, str]:

@@ -52,9 +52,9 @@ class KvEndpoint:
             keys_only = has(request, "keys")
             # Consul also accepts its original misspelling.
             separator = (request.argument("separator") or request.argument("seperator") or "").encode()
-            return KeyQuery(
-                self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, request)
-            ).start()
+            empty: set[KvService] = set()
+            read = partial(self._prefix, key, end, keys_only, separator, request, empty)
+            return KeyQuery(self._backend, request, key, end, read, empty).start()
         if not key:
             raise HttpError(400, "Missing key name")
         authorizer.require("key", key_name(key))
@@ -71,8 +71,8 @@ class KvEndpoint:
         service = self._backend.server.shards.of_key(key)
         machine = service.machine
         item = machine.store.current.get(key)
-        if item is None or key.startswith(commands.RESERVED):
-            index = max(machine.store.revision, 1)
+        if (hidden := key.startswith(commands.RESERVED)) or item is None:
+            index = 1 if hidden else max(machine.store.absent_since(key), 1)
             return index, lambda: Response(404, b"", headers=headers(index, service.leaderless_ms))
         if raw:
             return item.modified, lambda: Response(
@@ -82,8 +82,15 @@ class KvEndpoint:
             200, items_body([(item, machine.leases)]), JSON, headers(item.modified, service.leaderless_ms)
         )
 
-    def _prefix(self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request) -> QueryResult:
-        """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each."""
+    def _prefix(
+        self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request, empty: set[KvService]
+    ) -> QueryResult:
+        """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each.
+
+        ``empty`` is set to the shards that have no such key. As in Consul, any key's change moves their index. Spring
+        Cloud Consul needs that: it watches its prefixes in turn, and most of them have no keys.
+        """
+        empty.clear()
         index = leaderless_ms = total = 0
         authorizer: Authorizer = request.authorizer
         found: list[tuple[StoredItem, KvService]] = []
@@ -96,10 +103,11 @@ class KvEndpoint:
                 items = [item for item in items if not item.key.startswith(commands.RESERVED)]
             found += [(item, service) for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
             total += len(items)
-            newest = max((item.modified for item in items), default=0)
-            changed = store.changed_after(start, end, newest)
-            # Compaction drops tombstones, so any compacted revision may have been a deletion.
-            index += changed.modified if changed is not None else max(newest or store.revision, store.compacted)
+            if items:
+                index += store.last_change(start, end, max(item.modified for item in items), commands.RESERVED)
+            else:
+                index += store.last_change(b"", b"", 1, commands.RESERVED)
+                empty.add(service)
             leaderless_ms = max(leaderless_ms, service.leaderless_ms)
         index = max(index, 1)
 

@@ -18,7 +18,7 @@ from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import DECODE_FAILED, HttpError
-from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import JSON, headers, json_response, mark_filtered, respond_later
@@ -254,7 +254,7 @@ class SessionEndpoints:
         return _SessionQuery(self._backend, request, service, reader).start()
 
 
-class _SessionQuery(ComparingQuery):
+class _SessionQuery(BlockingQuery):
     def __init__(
         self, backend: KvBackend, request: Request, service: KvService, reader: Callable[[], QueryResult]
     ) -> None:

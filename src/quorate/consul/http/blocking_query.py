@@ -90,7 +90,7 @@ class BlockingQuery:
         return True
 
     def watch(self) -> None:
-        """Arrange for ``changed`` to be called when the data changes, or if it has changed since the last read."""
+        """Arrange for ``changed`` to be called when the index moves, or if it has moved since the last read."""
         raise NotImplementedError
 
     def unwatch(self) -> None:
@@ -183,24 +183,6 @@ class BlockingQuery:
             for barrier in self._barriers:
                 barrier.cut_off.pop(self._fail, None)
         self.unwatch()
-
-
-class ComparingQuery(BlockingQuery):
-    """A query for a small result whose index also counts other data. It waits until the result itself changes."""
-
-    _seen: tuple[int, bytes] | None = None
-    """The status and the body at the client's index, if this member has had that index."""
-
-    def found(self, index: int, response: Callable[[], Response]) -> None:
-        try:
-            result = response()
-        except HttpError as error:
-            self.respond(error.response())
-            return
-        content = result.status, result.body
-        if self._index and (index == self._index or content == self._seen):
-            self._index, self._seen = max(index, self._index), content
-        super().found(index, lambda: result)
 
 
 class ConstantQuery(BlockingQuery):

@@ -1,7 +1,7 @@
 """Adapts the key-value store for Consul's endpoints: finds shards, forwards writes, and runs blocking queries."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
@@ -208,16 +208,26 @@ def gather(
 
 
 class KeyQuery(BlockingQuery):
-    """A blocking query on a key range. A decided transaction that changes the range is applied first."""
+    """A blocking query on a key range. A decided transaction that changes the range is applied first.
+
+    ``reader`` keeps in ``whole`` the shards in which a change of any key moves the index.
+    """
 
     def __init__(
-        self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
+        self,
+        backend: KvBackend,
+        request: Request,
+        start: bytes,
+        end: bytes,
+        reader: Callable[[], QueryResult],
+        whole: Container[KvService] = (),
     ) -> None:
         self._services = backend.shards(start, end)
         backlog = None if end == start + b"\0" else backend.server.backlog
         super().__init__(backend.env, request, reader, backlog, [service.barrier for service in self._services])
         self._backend = backend
         self._range = start, end
+        self._whole = whole
         self._revisions: list[int] = []
         """The revision of each shard at the latest read."""
         self._watches: list[tuple[KvService, Watch]] = []
@@ -234,7 +244,8 @@ class KeyQuery(BlockingQuery):
 
     def watch(self) -> None:
         for service, revision in zip(self._services, self._revisions, strict=True):
-            watch = Watch(*self._range, revision, self._on_changes, lambda _: self.changed())
+            start, end = (b"", b"") if service in self._whole else self._range
+            watch = Watch(start, end, revision, self._on_changes, lambda _: self.changed())
             self._watches.append((service, watch))
             service.watch(watch)
 

@@ -216,6 +216,24 @@ class MvccStore:
                 return item
         return None
 
+    def last_change(self, start: bytes, end: bytes, lowest: int, hidden: bytes) -> int:
+        """Return the revision of the range's latest change or deletion, without the keys that begin with ``hidden``.
+
+        The result is at least ``lowest``. It is also at least ``compacted``, because compaction drops tombstones.
+        """
+        lowest = max(lowest, self.compacted)
+        for item in reversed(self._changes):
+            if item.modified <= lowest:
+                break
+            if start <= item.key and (not end or item.key < end) and not item.key.startswith(hidden):
+                return item.modified
+        return lowest
+
+    def absent_since(self, key: bytes) -> int:
+        """Return the revision that deleted a key which does not exist now, or ``compacted`` if that is later."""
+        history = self._history.get(key)
+        return max(history[-1].modified, self.compacted) if history else self.compacted
+
     def changes_after(self, revision: int) -> Iterator[StoredItem]:
         """Yield the changes after ``revision``, which must not be compacted, ordered by revision and then by key."""
         changes = self._changes
