@@ -48,7 +48,7 @@ class RegistryNode:
         return json.loads(text) if text else None
 
     def start(self) -> None:
-        """Start the process, and wait until it knows a leader. That needs a majority of the members."""
+        """Start the process, and wait until it knows a leader and has joined the catalog. That needs a majority of the members."""
         self.process.start()
         self.wait_serving()
 
@@ -58,9 +58,14 @@ class RegistryNode:
     def _serves(self) -> bool:
         assert self.process.alive, self.process.output()[-2000:]
         try:
-            return bool(self.request("GET", "/v1/status/leader"))
+            return bool(self.request("GET", "/v1/status/leader")) and self._is_listed()
         except OSError:
             return False
+
+    def _is_listed(self) -> bool:
+        servers = str(self.request("GET", "/v1/catalog/service/consul"))
+        # ACLs hide the servers from a client without a token.
+        return f"node-{self.sid}" in servers or "[acl" in self.file.read_text()
 
 
 class RegistryNodes:

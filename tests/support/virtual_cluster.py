@@ -86,7 +86,7 @@ class Server:
 
     @property
     def healthy(self) -> bool:
-        return self.part is not None and self.part.leader() is not None
+        return self.part is not None and self.part.healthy
 
     @property
     def is_changing(self) -> bool:

@@ -108,7 +108,7 @@ class VirtualConsul:
         assert host is not None
         env = incarnation.env
         clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
-        members = [{"id": member, "client": address} for member, address in clients.items()]
+        members = [{"id": member, "client": address, "peer": f"peer-{member}"} for member, address in clients.items()]
         server = KvServer(env, lambda: {"id": sid, "members": members})
         shards: list[KvService] = []
         for group in self.world.groups:

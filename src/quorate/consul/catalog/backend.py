@@ -204,11 +204,16 @@ class CatalogBackend:
 
     # ---- reads
 
+    @property
+    def leaderless_ms(self) -> int:
+        """The time for which this member has known no leader, or 0."""
+        return self.registry.service.leaderless_ms
+
     def response(self, index: int, body: bytes, extra: tuple[tuple[str, str], ...]) -> Response:
         """Return a JSON response. Consecutive calls with equal arguments share one object."""
-        key = index, body, self.registry.service.leaderless_ms, extra
+        key = index, body, self.leaderless_ms, extra
         if key != self._last[0]:
-            self._last = key, Response(200, body, JSON, (*headers(index, self.registry.service.leaderless_ms), *extra))
+            self._last = key, Response(200, body, JSON, (*headers(index, self.leaderless_ms), *extra))
         return self._last[1]
 
     def cached_list(

@@ -1,7 +1,6 @@
 """The routes of Consul's API that the key-value store serves."""
 
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.endpoints.agent.store_status import StoreStatus
 from quorate.consul.endpoints.kv import KvEndpoint
 from quorate.consul.endpoints.session import SessionEndpoints
 from quorate.consul.endpoints.status import status_endpoints
@@ -16,10 +15,7 @@ def endpoints(
     backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None = None
 ) -> dict[str, Endpoint]:
     """Return the endpoints by path. ``catalog`` is the registry that runs beside the store, if any."""
-    session, status = (
-        SessionEndpoints(backend, settings, catalog),
-        StoreStatus(backend, settings, None if catalog is None else catalog.registry),
-    )
+    session = SessionEndpoints(backend, settings, catalog)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
         "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
@@ -30,5 +26,5 @@ def endpoints(
         "/v1/session/info/": Endpoint("GET", session.info),
         "/v1/session/node/": Endpoint("GET", session.node),
         "/v1/session/list": Endpoint("GET", session.list),
-        **status_endpoints(status),
+        **status_endpoints(backend, settings),
     }

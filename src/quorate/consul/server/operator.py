@@ -13,7 +13,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.go_duration import format_duration
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.json import service_json
-from quorate.consul.endpoints.status import RAFT_CONFIGURATION, raft_server
+from quorate.consul.endpoints.status import RAFT_CONFIGURATION, STATUS_LEADER, raft_server
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has, number
@@ -38,7 +38,7 @@ class OperatorEndpoints:
     Args:
         env: The clock.
         membership: This server's view of the others.
-        leader: Returns the store's leader while this server serves reads and writes, and otherwise None.
+        leader: Returns the store's leader, or None.
         remove: Removes the server with an ID, and calls back with an error text, which is empty on success.
     """
 
@@ -58,7 +58,7 @@ class OperatorEndpoints:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path. None may change anything: they are also served while tokens are outdated."""
         return {
-            "/v1/status/leader": Endpoint("GET", self._status_leader, public=True),
+            STATUS_LEADER: Endpoint("GET", self._status_leader, public=True),
             "/v1/status/peers": Endpoint("GET", self._status_peers, public=True),
             RAFT_CONFIGURATION: Endpoint("GET", self._configuration),
             "/v1/operator/autopilot/health": Endpoint("GET", self._health),
@@ -244,4 +244,4 @@ def _usage(backend: CatalogBackend, request: Request, rest: str) -> Response:
         "ConnectServiceInstances": kinds,
         "BillableServiceInstances": billable,
     }
-    return json_response({"Usage": {backend.datacenter: usage}}, backend.catalog.index)
+    return json_response({"Usage": {backend.datacenter: usage}}, backend.catalog.index, backend.leaderless_ms)

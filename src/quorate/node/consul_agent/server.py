@@ -17,9 +17,10 @@ from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.config import AgentConfig
+from quorate.consul.endpoints.status import STATUS_LEADER
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.limits import FORWARDED_PATHS
-from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.http.router import Endpoint, Router, after_barrier
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.rpc.authentication import with_key
 from quorate.consul.rpc.protocol import PREFIX as AGENTS
@@ -101,7 +102,7 @@ class ServerPart:
         self._store_owner = ""
         """The server ID with which the store was started."""
         self._join_timer: Timer | None = None
-        self._healthy = self._stopped = self._started = self._leaving = self._retiring = False
+        self._was_healthy = self._stopped = self._started = self._leaving = self._retiring = False
         self._folder = os.path.join(config.data_dir, FOLDER)
         self._open_disk = MemoryVolume(env.loop).open if config.dev else open_disk
         self._disk = FileDisk(self._folder, env.loop) if self._open_disk is None else self._open_disk(self._folder)
@@ -123,7 +124,7 @@ class ServerPart:
         self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
-        self._operator = OperatorEndpoints(env, self._membership, self._published_leader, self.remove)
+        self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
         others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
         self._leaderless = Router({**self._operator.endpoints(), "/": others}, self.access, config.datacenter)
         self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
@@ -143,6 +144,9 @@ class ServerPart:
             return Response(200, self._membership.status().contact.address.encode())
         if self._store is None or self._registry is None or self._retiring:
             return self._leaderless(request)
+        if request.path == STATUS_LEADER and not self._agent_synced and self.leader() is not None:
+            # Clients that wait for a leader then expect this server's node.
+            return after_barrier(self._register_agent, partial(self.route, request))
         if request.path.startswith(AGENTS):
             return self._store.api.agents.route(request, agent_port=True)
         if self.access.enabled and not self._registry.registry.loaded:
@@ -155,13 +159,16 @@ class ServerPart:
         return (self._leaderless if self._store is None else self._store.api.router).larger(request, size)
 
     def leader(self) -> Contact | None:
-        """Return the store's leader if this server is a voter and is in the catalog, or else None."""
+        """Return the server to which the store sends its writes, or None."""
+        return None if self._autopilot is None or self._retiring else self._autopilot.leader()
+
+    @property
+    def healthy(self) -> bool:
+        """Whether this server has a leader, is a voter, and is in the catalog."""
         state, part = self._membership.state, self._registry
-        if self._autopilot is None or part is None or state.voter(state.id) is None or self._retiring:
-            return None
-        registry = part.registry
-        listed = registry.loaded and registry.member in registry.members.alive
-        return self._autopilot.leader() if listed else None
+        if part is None or self.leader() is None or state.voter(state.id) is None:
+            return False
+        return part.registry.loaded and part.registry.member in part.registry.members.alive
 
     def stats(self) -> dict[str, str]:
         """Return the leader as ``consul info`` shows it."""
@@ -183,12 +190,14 @@ class ServerPart:
             ("raft.last_index", "The index of the last log entry.", last),
         ]
 
-    def _published_leader(self) -> Contact | None:
-        """Return ``leader`` once the agent has synced. Clients that wait for a leader then expect its node."""
-        return self.leader() if self._agent_synced else None
+    def _register_agent(self, done: Callable[[bool], None]) -> None:
+        """Call ``done`` once the local agent has tried to register its node."""
 
-    def _mark_agent_synced(self) -> None:
-        self._agent_synced = True
+        def synced() -> None:
+            self._agent_synced = True
+            done(True)
+
+        self._sync_agent(synced)
 
     def join(self, address: str, done: Callable[[str], None]) -> None:
         """Contact the server whose agent port is "host:port". ``done`` receives an error text, or an empty one."""
@@ -266,7 +275,7 @@ class ServerPart:
             return status._replace(recovering=self._recovery.rank(state))
         group = self._store.host.groups[GROUP]
         return status._replace(
-            healthy=self.leader() is not None,
+            healthy=self.healthy,
             journaled=self._store.host.journal.is_on_disk,
             applied=group.applied,
             term=group.peer.acceptor.promised,
@@ -292,14 +301,14 @@ class ServerPart:
             self._autopilot.step()
             if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER_MS:
                 self._warn_of_lost_quorum()
-        healthy = self.leader() is not None
+        healthy = self.healthy
         if healthy and self._store is not None and self._store.api.tokens is not None:
             self._store.api.tokens.close_bootstrap()
-        if healthy != self._healthy:
-            self._healthy = healthy
+        if healthy != self._was_healthy:
+            self._was_healthy = healthy
             self._membership.discovery.announce()
             if healthy:
-                self._sync_agent(self._mark_agent_synced)
+                self._register_agent(lambda _: None)
             if healthy and state.previous_id and self._open_disk is None:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 

@@ -108,7 +108,9 @@ class _Endpoints:
             if not own:
                 request.authorizer.require("acl")
             found = find()
-            return Response(404, headers=headers(index)) if found is None else json_response(found, index)
+            if found is None:
+                return Response(404, headers=headers(index, self._backend.leaderless_ms))
+            return json_response(found, index, self._backend.leaderless_ms)
 
         return read_tables(self._backend, request, (TOKENS, POLICIES, ROLES), respond)
 

@@ -7,14 +7,12 @@ from quorate.consul.http.responses import VERSION
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.net.http.message import Request
-from quorate.registry.registry import Registry
 
 
 class StoreStatus:
     """The status of the cluster behind the API."""
 
-    def __init__(self, backend: KvBackend, settings: ConsulSettings, registry: Registry | None) -> None:
-        self._registry = registry
+    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._settings = settings
 
@@ -25,13 +23,6 @@ class StoreStatus:
     def servers(self) -> dict[str, str]:
         """Return the members' peer addresses by name."""
         return {name: member.get("peer", "") for name, member in self._backend.members().items()}
-
-    def leader(self) -> str:
-        """Return the address of the first shard's leader, or an empty string until this member is in the catalog."""
-        registry = self._registry
-        if registry is not None and not (registry.loaded and registry.member in registry.members.alive):
-            return ""
-        return self._backend.leader()
 
     def describe_agent(self, request: Request) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``. Raises HttpError.

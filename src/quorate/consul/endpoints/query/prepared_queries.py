@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from quorate.common.environment import MILLISECOND
 from quorate.common.go_duration import parse_duration
 from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
 from quorate.consul.catalog import acl_filter, topics
@@ -150,7 +151,7 @@ class QueryEndpoints:
         found, query = self._resolved(name)
         if request.authorizer.restricted and not _readable(request.authorizer, [found]):
             raise denied()
-        return self._respond(request, {"Query": _redacted(request.authorizer, query), **_meta(request)})
+        return self._respond(request, {"Query": _redacted(request.authorizer, query), **self._meta(request)})
 
     def _execute(self, request: Request, name: str) -> Response:
         limit = _limit(request)
@@ -170,7 +171,7 @@ class QueryEndpoints:
         if near := request.argument("near") or service["Near"]:
             nodes = nearest_first(self._backend, request, near, nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
-        result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
+        result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **self._meta(request)}
         return mark_filtered(request, self._respond(request, result), len(nodes) < len(found))
 
     def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
@@ -210,9 +211,15 @@ class QueryEndpoints:
                 found.append(instance)
         return found
 
+    def _meta(self, request: Request) -> JsonObject:
+        mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"
+        leaderless_ms = self._backend.leaderless_ms
+        last_contact = leaderless_ms * MILLISECOND
+        return {"Index": 0, "LastContact": last_contact, "KnownLeader": not leaderless_ms, "ConsistencyLevel": mode}
+
     def _respond(self, request: Request, value: object, index: int = 1) -> Response:
-        response = json_response(value, index, self._backend.registry.service.leaderless_ms)
-        mode = _meta(request)["ConsistencyLevel"]
+        response = json_response(value, index, self._backend.leaderless_ms)
+        mode = self._meta(request)["ConsistencyLevel"]
         response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
         return response
 
@@ -258,11 +265,6 @@ def _redacted(authorizer: Authorizer, query: JsonObject) -> JsonObject:
 
 def _readable(authorizer: Authorizer, found: list[Any]) -> list[Any]:
     return [_redacted(authorizer, one) for one in found if _has_name(one) and authorizer.allows("query", one["Name"])]
-
-
-def _meta(request: Request) -> JsonObject:
-    mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"
-    return {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": mode}
 
 
 def _limit(request: Request) -> int:
