@@ -48,7 +48,7 @@ class RegistryNode:
         return json.loads(text) if text else None
 
     def start(self) -> None:
-        """Start the process, and wait until it knows a leader and has joined the catalog. That needs a majority of the members."""
+        """Start the process, and wait until it is in the catalog. That needs a majority of the members."""
         self.process.start()
         self.wait_serving()
 

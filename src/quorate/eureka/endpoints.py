@@ -35,6 +35,11 @@ REPLICATED: Final = "x-netflix-discovery-replication"
 _CLASSES: Final = "com.netflix.eureka.cluster.protocol.ReplicationListResponse"
 _CLASS: Final = "com.netflix.eureka.cluster.protocol.ReplicationInstanceResponse"
 _MALFORMED: Final = "cannot parse request body"
+_NO_DELTA_AFTER_MS: Final = 2000
+"""After this time without a leader, a member responds like a Eureka server whose deltas are disabled.
+
+Clients then fetch the whole registry. Without this, py-eureka-client 0.13.3 can hang after an outage.
+"""
 
 
 class _StatusError(Exception):
@@ -173,6 +178,8 @@ class EurekaEndpoints:
         return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))
 
     def _changes(self, call: _Call) -> Result:
+        if self._registry.service.leaderless_ms >= _NO_DELTA_AFTER_MS:
+            return self._error(call.request, 403)
         return _pending(partial(self._applications.changes, call.format), partial(_list_response, call.format))
 
     def _application(self, call: _Call) -> Result:

@@ -29,7 +29,7 @@ from quorate.node import open_ports as exposure
 from quorate.node.config import KvConfig, RegistryConfig
 from quorate.node.http_server import create_http_server, default_policy_header
 from quorate.node.open_ports import OpenPort
-from quorate.node.registry import RegistryPart, open_http
+from quorate.node.registry import TWO_MEMBERS, RegistryPart, open_http
 from quorate.node.tls import NodeTls
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
@@ -129,6 +129,9 @@ class StorePart:
         else:
             self.registry = RegistryPart(env, store, config.consul, registry, self._reachable, access, self._backlog)
             self.api = self.registry.api
+            # A member that joins is not in the list yet.
+            if len({config.sid, *[member.sid for member in self._members()]}) == 2:
+                log.warning("%s", TWO_MEMBERS)
 
     def route(self, request: Request) -> Response | Pending:
         """Handle an HTTP request."""

@@ -36,6 +36,11 @@ from quorate.security.tls_settings import REQUIRED
 if TYPE_CHECKING:
     from quorate.registry.curator.bridge import CuratorBridge
 
+TWO_MEMBERS = (
+    "the registry has two members, and accepts no registration or heartbeat while either is down, unlike a pair of"
+    " Eureka servers; run three members to survive the failure of one"
+)
+
 
 class RegistryPart:
     """A registry member with its Consul, Eureka, DNS and console endpoints. The constructor starts it."""

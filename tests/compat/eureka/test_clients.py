@@ -1,8 +1,10 @@
 """Unmodified Eureka clients on different members of the registry. They also see Consul clients' services."""
 
 import json
+import signal
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -26,11 +28,16 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
         yield running
 
 
+def service_url(addresses: str) -> str:
+    """Return the ``defaultZone`` for addresses that are separated by commas."""
+    return ",".join(f"http://{address}/eureka/" for address in addresses.split(","))
+
+
 class Client:
     """A process that runs ``python_client.py``."""
 
     def __init__(self, address: str, mode: str, name: str) -> None:
-        command = [sys.executable, str(WORKER), f"http://{address}/eureka/", mode, name]
+        command = [sys.executable, str(WORKER), service_url(address), mode, name]
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
         )
@@ -56,6 +63,10 @@ class Client:
             if lines[-1] == line:
                 return
         raise AssertionError(f"expected {line!r}, found {lines}")
+
+    def next_line(self) -> str:
+        assert self._process.stdout is not None
+        return self._process.stdout.readline().strip()
 
     def send_line(self, line: str) -> None:
         assert self._process.stdin is not None
@@ -84,7 +95,7 @@ class Spring:
             "eureka.client.jersey.enabled": "false",
             "eureka.client.restclient.enabled": "true",
             "eureka.client.registry-fetch-interval-seconds": "1",
-            "eureka.client.service-url.defaultZone": f"http://{address}/eureka/",
+            "eureka.client.service-url.defaultZone": service_url(address),
         }
         command = ["java", "-Xmx200m", *QUICK_JAVA, "-cp", f"{FOLDER}/lib/*", str(PROGRAM)]
         self._process = subprocess.Popen(
@@ -112,14 +123,15 @@ class Spring:
         assert self._process.stdout is not None
         return self._process.stdout.readline().strip()
 
+    def instances(self, service: str) -> str:
+        print(service, file=self._process.stdin, flush=True)
+        return self._line()
+
     def wait_for(self, service: str, instances: str) -> None:
         """Wait until the client reports these instances of the service."""
-
-        def poll() -> bool:
-            print(service, file=self._process.stdin, flush=True)
-            return self._line() == instances
-
-        wait_until(poll, TIMEOUT, f"{service} is at {instances or 'no address'}")
+        wait_until(
+            lambda: self.instances(service) == instances, TIMEOUT, f"{service} is at {instances or 'no address'}"
+        )
 
     def shut_down(self) -> None:
         self._process.terminate()
@@ -128,6 +140,10 @@ class Spring:
 
 def consul_at(nodes: RegistryNodes, member: int) -> consul.Consul:
     return consul.Consul(port=int(nodes.http[member].rpartition(":")[2]))
+
+
+def test_two_members_warn_that_they_survive_no_failure(nodes: RegistryNodes) -> None:
+    assert all("the registry has two members" in node.process.output() for node in nodes.nodes)
 
 
 def test_python_client(nodes: RegistryNodes) -> None:
@@ -244,3 +260,50 @@ def test_self_preservation(tmp_path: Path) -> None:
         while health.service("other", passing=True)[1]:
             index = health.service("other", index=index, wait="60s")[0]
         assert len(health.service("dying")[1]) == 2
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(bool(why_no_eureka()), reason=why_no_eureka())
+@pytest.mark.parametrize("fault", ["majority killed", "majority paused", "all killed"])
+def test_clients_keep_their_instances_through_an_outage(fault: str, tmp_path: Path) -> None:
+    """The outage lasts for six leases, in which Netflix's client slows its heartbeats down to one in two leases."""
+    with RegistryNodes(tmp_path, 3) as nodes, ExitStack() as stack:
+        survivor = nodes.leader()
+        majority = [node for node in nodes.nodes if node is not survivor]
+        addresses = ",".join(node.address for node in (survivor, *majority))
+        # The start of a JVM can delay the heartbeats of other clients.
+        spring = stack.enter_context(Spring(addresses))
+        web = stack.enter_context(Client(addresses, "register", "py-web"))
+        web.until("registered")
+        watcher = stack.enter_context(Client(addresses, "watch", "py-web"))
+        watcher.until("127.0.0.1:8080/py-web/UP")
+        known = {"spring": "http://127.0.0.1:8081", "py-web": "http://127.0.0.1:8080"}
+        for service, instances in known.items():
+            spring.wait_for(service, instances)
+
+        def registrations(*services: str) -> list[int]:
+            found = [survivor.request("GET", f"/v1/catalog/service/{service}?stale") for service in services]
+            return [entry["CreateIndex"] for entries in found for entry in entries]
+
+        before = registrations(*known)
+        register(survivor.address, "dead", 5)
+        for node in majority:
+            node.process.signal(signal.SIGSTOP) if fault == "majority paused" else node.process.kill()
+        if fault == "all killed":
+            survivor.process.kill()
+            survivor.process.start()
+        for _ in range(30):
+            time.sleep(1)
+            assert {service: spring.instances(service) for service in known} == known
+        assert registrations(*known) == before
+
+        for node in majority:
+            node.process.signal(signal.SIGCONT)
+        nodes.start()
+        # The other leases are not longer than this one, so they would expire first.
+        wait_until(lambda: not registrations("dying"), TIMEOUT, "the dead instance expires")
+        assert registrations(*known) == before
+        web.send_line("OUT_OF_SERVICE")
+        assert watcher.next_line() == "127.0.0.1:8080/py-web/OUT_OF_SERVICE"
+        spring.wait_for("py-web", "")
+        assert registrations(*known) == before

@@ -6,6 +6,9 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
+from quorate.registry.state.records import PASSING, TTL, Check, Instance
+from quorate.simulation.engine.scheduler import SECOND
+
 TTL_S = 10
 
 
@@ -50,6 +53,30 @@ def test_nothing_expires_because_the_servers_had_no_leader(servers: VirtualServe
     assert health(servers, leader) == "passing"
     servers.advance(2)
     assert health(servers, leader) == "critical"
+
+
+@pytest.mark.parametrize("fault", ["cut off", "restarted", "paused"])
+def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: VirtualServers, fault: str) -> None:
+    lease = Check("lease", status=PASSING, kind=TTL, ttl_ms=2000, remove_after_ms=0)
+    instance = Instance("app", "app", "node", checks=(lease,))
+    servers.world.enter(1, servers.registries[1].register, instance, lambda error: None)
+    servers.advance(0.5)
+    for sid in MEMBERS:
+        if fault == "cut off":
+            servers.cut_off(sid)
+        elif fault == "paused":
+            servers.world.machines[sid].pause(servers.world.scheduler.now + 12 * SECOND)
+        else:
+            servers.restart(sid)
+    servers.advance(0 if fault == "restarted" else 12)
+    servers.world.network.heal()
+    catalog = servers.registries[servers.leader].catalog
+    servers.advance(1)
+    # The client has given this heartbeat up.
+    servers.world.enter(1, servers.registries[1].heartbeat, instance.key, "lease", PASSING, "", lambda error: None)
+    servers.advance(8)
+    assert catalog.instances("app")
+    servers.until(lambda: not catalog.instances("app"), "the lease expires", 4)
 
 
 def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServers) -> None:

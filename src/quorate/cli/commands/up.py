@@ -133,6 +133,10 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
             check(SERVICES[name], folder.layout(name, 1, service_names))
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
+    if {"kv", "zookeeper"} <= {*service_names} and len(folder.ports["kv"]) == 2:
+        from quorate.node.registry import TWO_MEMBERS
+
+        sys.stderr.write(f"warning: {TWO_MEMBERS}\n")
     folder.write(service_names)
     sys.stderr.write(record_protections(folder.path, options, service_names))
     children = _children(folder, service_names, arguments.log_level)

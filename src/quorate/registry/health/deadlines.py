@@ -18,11 +18,15 @@ class Deadlines(Generic[Item]):
     """Calls ``due`` with each item when its deadline passes. Times are nanoseconds on the environment's clock.
 
     Only time in which the process runs counts. A pause postpones all deadlines by its length, less at most one pulse.
+    ``resumed`` then receives that length.
     """
 
-    def __init__(self, env: Environment, due: Callable[[Item], None]) -> None:
+    def __init__(
+        self, env: Environment, due: Callable[[Item], None], resumed: Callable[[int], None] = lambda pause: None
+    ) -> None:
         self._env = env
         self._due = due
+        self._resumed = resumed
         self._when: dict[Item, int] = {}
         self._heap: list[tuple[int, int, Item]] = []
         """An entry may be too early; ``_when`` has the true deadline."""
@@ -89,8 +93,11 @@ class Deadlines(Generic[Item]):
         return late if late > _PAUSE_THRESHOLD else 0
 
     def _fire(self) -> None:
-        self._paused += self._lateness()
+        pause = self._lateness()
+        self._paused += pause
         self._timer = None
+        if pause:
+            self._resumed(pause)
         now = self._env.now() - self._paused
         while self._heap and self._heap[0][0] <= now:
             _, _, item = heapq.heappop(self._heap)

@@ -33,6 +33,14 @@ _ELECTION_GRACE: Final = 400 * MILLISECOND
 """A new leader expires nothing for this time, in which the heartbeats that the election has delayed arrive."""
 _OUTAGE: Final = 2000 * MILLISECOND
 """After this time without a leader, clients may have given up a heartbeat, so all TTLs start again."""
+_BACKOFF_LEASES: Final = 4
+"""After an outage, a Eureka lease gets the outage's length in addition, but at most this many times its duration.
+
+Netflix's client doubles its delay after each heartbeat that times out, up to ten renewal intervals. That is at most
+five leases, if a lease has two intervals or more.
+"""
+_UNKNOWN_OUTAGE: Final = 1 << 62
+"""A member cannot know how long the others had no leader before its start."""
 _RETRY_DELAY: Final = 200 * MILLISECOND
 _PRESERVED_INTERVAL: Final = 1000 * MILLISECOND
 """The interval at which a lease that self-preservation keeps is checked again."""
@@ -61,9 +69,11 @@ class HealthMonitor:
         self._members = members
         self._probes = probes
         self._running = False
-        self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due)
+        self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due, self._resumed)
         self._timeouts: dict[Key, list[_Timeout]] = {}
         """The timeouts of each record."""
+        self._extended: dict[_Timeout, int] = {}
+        """The earliest end of each lease after an outage. A delayed heartbeat may arrive while its client backs off."""
         self._overdue: set[_Timeout] = set()
         self._queue: OrderedDict[_Timeout, None] = OrderedDict()
         """The overdue timeouts that wait for their write, or for this member to lead."""
@@ -86,13 +96,14 @@ class HealthMonitor:
     def stop(self) -> None:
         """Stop all timers and checks."""
         self._running = False
-        for known in (self._timeouts, self._overdue, self._queue, self._deadlines):
+        for known in (self._timeouts, self._extended, self._overdue, self._queue, self._deadlines):
             known.clear()
         self._probes.stop()
 
     def age(self, duration: int) -> None:
         """Move all deadlines ``duration`` nanoseconds earlier."""
         self._deadlines.age(duration)
+        self._extended = {timeout: end - duration for timeout, end in self._extended.items()}
 
     # ---- following the catalog
 
@@ -126,7 +137,7 @@ class HealthMonitor:
             # New output is no heartbeat, because it may be written minutes late.
             same = was is not None and check is not None and was._replace(output=check.output) == check
             if timeout not in old or not (same or timeout.removal):
-                self._renew(timeout)
+                self._renew(timeout, _UNKNOWN_OUTAGE if before is after else 0)
         self._run_checks(key, after, [check for check in checks if check.kind in KINDS])
 
     def _monitored(self, key: Key, record: Record | None) -> list[Check]:
@@ -151,7 +162,7 @@ class HealthMonitor:
         record = self._catalog.record(timeout.key)
         return None if record is None else record.check(timeout.check)
 
-    def _renew(self, timeout: _Timeout) -> None:
+    def _renew(self, timeout: _Timeout, outage: int = 0) -> None:
         check = self._check(timeout)
         if check is None or timeout not in self._timeouts.get(timeout.key, ()):
             return
@@ -159,18 +170,27 @@ class HealthMonitor:
         self._queue.pop(timeout, None)
         if self._preservation is not None and check.remove_after_ms == 0:
             self._preservation.keep(timeout)
-        duration_ms = check.remove_after_ms if timeout.removal else check.ttl_ms
-        self._deadlines.set(timeout, self._env.now() + duration_ms * MILLISECOND)
+        duration = (check.remove_after_ms if timeout.removal else check.ttl_ms) * MILLISECOND
+        deadline = self._env.now() + duration
+        if outage and check.remove_after_ms == 0:
+            self._extended[timeout] = deadline + min(outage, _BACKOFF_LEASES * duration)
+        self._deadlines.set(timeout, max(deadline, self._extended.get(timeout, 0)))
 
-    def _renew_all(self) -> None:
+    def _renew_all(self, outage: int = 0) -> None:
         for timeouts in self._timeouts.values():
             for timeout in timeouts:
-                self._renew(timeout)
+                self._renew(timeout, outage)
+
+    def _resumed(self, outage: int) -> None:
+        """Start all TTLs again if this member was paused or had no leader for long."""
+        if outage >= _OUTAGE:
+            self._renew_all(outage)
 
     def _forget(self, timeout: _Timeout) -> None:
         if self._preservation is not None:
             self._preservation.drop(timeout)
         self._deadlines.drop(timeout)
+        self._extended.pop(timeout, None)
         self._overdue.discard(timeout)
         self._queue.pop(timeout, None)
 
@@ -180,8 +200,8 @@ class HealthMonitor:
             self._leaderless_since = now if since is None else since
             return
         self._leaderless_since = None
-        if since is not None and now - since >= _OUTAGE:
-            self._renew_all()
+        if since is not None:
+            self._resumed(now - since)
         if service.leading:
             self._grace_until = now + _ELECTION_GRACE
             self._env.call_at(self._grace_until, self._write_queued)

@@ -5,7 +5,8 @@ Only a restore may undo a heartbeat.
 
 Never too late: the leader proposes the expiry one TTL after it has applied the last heartbeat, even if it was a
 follower then, but not in its first 0.4 s as the leader. A member starts all TTLs again when it first becomes current,
-when it installs a snapshot, and after 2 s without a leader. A pause of its process may add up to one TTL.
+when it installs a snapshot, and after 2 s without a leader. A pause of its process may add up to one TTL. After
+any of these, a Eureka lease may last for five TTLs.
 """
 
 from functools import partial
@@ -170,7 +171,8 @@ class Heartbeats:
     def _due(self, member: _Member, name: bytes) -> int:
         """Return the time by which a member that still leads has proposed the expiry."""
         paused_until = self._world.machines[member.process.sid].paused_until
-        expiry = max(member.renewed.get(name, 0), member.restarted, paused_until) + self._ttl
+        after_outage = self._ttl * (5 if self._senders[name].instance.id == "lease" else 1)
+        expiry = max(member.renewed.get(name, 0) + self._ttl, max(member.restarted, paused_until) + after_outage)
         return max(expiry, member.leading_since + _ELECTION_GRACE) + _TOLERANCE
 
     def _poll(self) -> None:
