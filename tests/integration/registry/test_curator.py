@@ -208,15 +208,15 @@ def test_subtrees_of_other_programs_are_left_alone(
         for name, znodes in FOREIGN.items():
             # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
             await write(client, f"/services/{name}", b"")
-            assert await call(one.register, WEB._replace(service=name)) == ""
-            await published(client, f"/services/{name}/n1:w1")
+            assert await call(one.register, WEB._replace(service=name, node=name)) == ""
+            await published(client, f"/services/{name}/{name}:w1")
             for path, data in znodes.items():
                 await write(client, f"/services/{name}{path}", data)
-            await published(client, f"/services/{name}/n1:w1", False)
+            await published(client, f"/services/{name}/{name}:w1", False)
             # The other program's znodes come first, and ours is never created.
             await settle(client, two)
             changes = (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion
-            assert await call(one.register, WEB._replace(service=name, id="w2")) == ""
+            assert await call(one.register, WEB._replace(service=name, node=name, id="w2")) == ""
             await settle(client, two)
             assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
             assert f"/services/{name} is not updated" in caplog.text
@@ -228,10 +228,10 @@ def test_subtrees_of_other_programs_are_left_alone(
         # Consumers keep reading while their providers restart, so publishing resumes only after a while.
         await call(client.send, requests.delete("/services/dubbo/d1"))
         await settle(client, two)
-        assert not await exists(client, "/services/dubbo/n1:w1")
+        assert not await exists(client, "/services/dubbo/dubbo:w1")
         monkeypatch.setattr(bridge, "_FOREIGN_HOLD", 1)
         await call(client.send, requests.delete("/services/text/member_0"))
-        await published(client, "/services/text/n1:w1")
+        await published(client, "/services/text/text:w1")
         client.stop()
 
     with running_ensemble(OURS, tmp_path) as own:

@@ -68,11 +68,11 @@ def test_deregistering_a_node_removes_its_instances() -> None:
         node = Node("db 1", address="10.0.0.9")
         assert await call(one.change_node, node.name, lambda _: node) == ""
         for service in ("pg", "redis"):
-            assert await call(one.register, Instance(service, "x", "db 1")) == ""
+            assert await call(one.register, Instance(service, service, "db 1")) == ""
         await fresh(two)
         assert sorted(instance.key for instance in two.catalog.on_node("db 1")) == [
-            Key("pg", "x", "db 1"),
-            Key("redis", "x", "db 1"),
+            Key("pg", "pg", "db 1"),
+            Key("redis", "redis", "db 1"),
         ]
         assert list(two.catalog.nodes()) == ["db 1"]
         assert await call(two.deregister_node, "db 1") == ""
