@@ -7,6 +7,7 @@ sets a status, and an empty line deletes the override.
 """
 
 import asyncio
+import logging
 import os
 import sys
 
@@ -61,5 +62,7 @@ async def main(url: str, mode: str, name: str) -> None:
 
 
 if __name__ == "__main__":
+    # The client logs to stdout.
+    logging.disable()
     asyncio.run(main(*sys.argv[1:]))
     os._exit(0)

@@ -6,6 +6,11 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
+from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.http.router import Endpoint, Router
+from quorate.eureka.endpoints import EurekaEndpoints
+from quorate.eureka.settings import EurekaSettings
+from quorate.net.backlog import Backlog
 from quorate.registry.state.records import PASSING, TTL, Check, Instance
 from quorate.simulation.engine.scheduler import SECOND
 
@@ -77,6 +82,16 @@ def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: Vir
     servers.advance(8)
     assert catalog.instances("app")
     servers.until(lambda: not catalog.instances("app"), "the lease expires", 4)
+
+
+def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(servers: VirtualServers) -> None:
+    registry = servers.registries[1]
+    eureka = EurekaEndpoints(registry.env, registry, EurekaSettings(), Backlog(registry.env), ACLS_DISABLED)
+    servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request))})
+    assert servers.request(1, "GET", "/eureka/apps/delta").status == 200
+    servers.cut_off(1)
+    servers.advance(6)
+    assert [servers.request(1, "GET", f"/eureka/{path}").status for path in ("apps", "apps/delta")] == [200, 403]
 
 
 def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServers) -> None:
