@@ -171,7 +171,7 @@ def test_errors_after_their_effect(seeds: range) -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [(3, 13, 17), pytest.param(range(1, 120), marks=pytest.mark.soak)], ids=["few", "many"]
+    "seeds", [(3, 13, 50), pytest.param(range(1, 120), marks=pytest.mark.soak)], ids=["few", "many"]
 )
 def test_failover_of_the_log_splits_no_transaction_without_a_report(seeds: range) -> None:
     """The only other participant is PostgreSQL, MariaDB or MySQL, or Kafka."""

@@ -58,8 +58,11 @@ class KafkaInvariants:
     def observe(self, key: bytes, value: bytes) -> None:
         """Check a write to the decision log."""
         if self.entries_lost:
-            return
-        if b"/d/" in key:
+            if f"/{NAME}/".encode() in key:
+                entry = entries.unpack(Register("", 0, value))
+                if entry.status in (Status.LOST, Status.UNKNOWN):
+                    self.abandoned[entry.gtid.text] = entry.status
+        elif b"/d/" in key:
             record = unpack(value)
             gtid = record.gtid.text
             if record.decision is Decision.COMMIT and gtid in self.sent and gtid not in self._committed:

@@ -90,6 +90,8 @@ class SimDatabase:
         """The active and prepared branches, by name."""
         self.committed: set[str] = set()
         """The names of the branches that were prepared and committed."""
+        self.unprepared: list[str] = []
+        """The names of the branches that were committed without a prepare, in that order."""
         self._incarnation = 0
         self.silent = False
         """Whether the server is frozen. Requests are then held until it resumes."""
@@ -240,7 +242,8 @@ class SimDatabase:
         """Return the state of an asynchronous replica that receives nothing from now on."""
         prepared = {name: copy(txn) for name, txn in self.txns.items() if txn.state == PREPARED}
         log = None if self.log is None else self.log.replica()
-        return {"txns": prepared, "tables": log} | {name: copy(getattr(self, name)) for name in self.replicated}
+        state = {"txns": prepared, "tables": log, "unprepared": len(self.unprepared)}
+        return state | {name: copy(getattr(self, name)) for name in self.replicated}
 
     def promote(self, replica: dict[str, Any]) -> None:
         """Replace the crashed server's state by that of a replica."""
@@ -258,6 +261,8 @@ class SimDatabase:
         self.record_outcome(txn, committed)
         if prepared and committed:
             self.committed.add(txn.name)
+        elif committed:
+            self.unprepared.append(txn.name)
         if txn.wrote or txn.effect:
             self.observer.on_end(self, txn.name, committed, prepared)
 

@@ -1,5 +1,7 @@
 """The databases and the store of a two-phase commit run, and the invariants that must hold."""
 
+import json
+import math
 from typing import Any
 
 from quorate.kv.protocol.decisions import DecisionKeys, prefix_of
@@ -68,6 +70,8 @@ class World(world.World):
         """For each branch that a failover has lost, whether a commit of it must be reported as lost."""
         self.undecided: dict[str, bool] = {}
         """For each transaction whose decision a failover has lost, whether the new primary's log is older than it."""
+        self.lost_unprepared: set[str] = set()
+        """The transactions whose commit in one phase a failover has lost."""
         self.prepared_again: set[tuple[str, str]] = set()
         """The committed branches that a failover has brought back as prepared."""
         self.with_write_set: set[str] = set()
@@ -110,11 +114,15 @@ class World(world.World):
         committed = server.committed - replica["committed"]
         lost = sorted((committed | server.txns.keys()) - replica["txns"].keys())
         server.promote(replica)
+        self.lost_unprepared |= {name.partition("/")[0] for name in server.unprepared[replica["unprepared"] :]}
         if server.log is not None:
             self.probes["failover: of the log"] += 1
-            created = any(row[0].endswith("/server") for row in replica["tables"][1][REGISTERS])
+            values = [row[2] for row in replica["tables"][1][REGISTERS] if row[0].endswith("/server")]
+            created = json.loads(values[0])["created"] if values else math.inf
             for text in server.log.promote(replica["tables"]):
-                self.undecided[text] = created and self.undecided.get(text, True)
+                gtid = parse(text)
+                assert gtid is not None
+                self.undecided[text] = created <= gtid.began and self.undecided.get(text, True)
             if self.kafka is not None:
                 self.kafka.entries_lost = True
         for name in server.txns:
@@ -177,7 +185,7 @@ class World(world.World):
         for gtid, created in self.undecided.items():
             if created:
                 self._check_lost_decision(gtid)
-        damaged = {gtid for gtid, _ in self.failed_over} | self.undecided.keys()
+        damaged = {gtid for gtid, _ in self.failed_over} | self.undecided.keys() | self.lost_unprepared
         for gtid, servers in self.wrote.items():
             if self.ended_outside_protocol(gtid) or gtid in damaged:
                 continue

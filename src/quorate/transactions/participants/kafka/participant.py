@@ -598,7 +598,9 @@ class KafkaParticipant(LogBackedParticipant):
         try:
             entry = yield from self._find(branch)
         except _LostEntryError:
-            return Outcome.UNKNOWN
+            # Without its entry, no process ends the branch, and Kafka aborts it unless it has committed.
+            decided = yield from self._decision(branch.gtid)
+            return Outcome.ABORTED if decided and decided.decision is Decision.ABORT else Outcome.UNKNOWN
         if entry is not None and entry.is_unfinished:
             if (yield from self._has_committed(entry)):
                 return Outcome.COMMITTED
