@@ -1,1 +1,1 @@
-"""Operation histories, their checkers, and a state space explorer. The checkers work for simulated and real systems."""
+"""Operation histories and their checkers, which work for simulated and real systems."""

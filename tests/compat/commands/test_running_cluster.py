@@ -70,13 +70,6 @@ def test_credentials_of_the_running_cluster_are_used() -> None:
         assert quorate.json("kv", "set", "key", "value") == [{"key": "key", "version": 1}]
 
 
-def test_verification_commands_print_json() -> None:
-    (run,) = Commands().json("simulate", "zab", "--seed", "1")
-    assert (run["seed"], run["failure"]) == (1, None)
-    (explored,) = Commands().json("explore", "zab", "--max-states", "50")
-    assert explored["counterexample"] is None
-
-
 @pytest.mark.parametrize(("command", "service"), [("topic", "Kafka"), ("group", "Kafka"), ("znode", "ZooKeeper")])
 def test_closed_port_is_reported_without_retries(command: str, service: str) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"

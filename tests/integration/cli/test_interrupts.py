@@ -17,7 +17,6 @@ TIMEOUT_S = 60.0
 SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
 MOMENTS = {
     "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_read", 2), ("select", 5)],
-    "explore": [("cb", 1), ("cb", 30), ("any", 100_000)],
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
     "up": [("cb", 1), ("cb", 30), ("_preload", 2), ("_set_role", 4)],
     "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
@@ -30,8 +29,6 @@ def words(command: str, folder: Path) -> list[str]:
     ports = free_ports(3)
     if command == "simulate":
         return SIMULATE
-    if command == "explore":
-        return ["explore", "zab", "--transactions", "9", "--crashes", "9"]
     if command == "watch":
         return ["kv", "watch", "--address", f"127.0.0.1:{ports[0]}", "--timeout", "1000"]
     if command == "up":

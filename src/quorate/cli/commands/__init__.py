@@ -143,10 +143,6 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "simulate zab --seeds 1..200",
             "simulate zab --seed 7 --trace run.html",
         ),
-        "explore": (
-            "model-check a small ensemble, and show a counterexample if there is one",
-            "explore zab --time-budget 90s",
-        ),
     },
 }
 """The commands by the heading under which the help lists them. Each has its purpose, and then its examples."""

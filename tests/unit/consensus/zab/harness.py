@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
+from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
@@ -41,12 +42,20 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.errors import RemoteProtocolError
-from quorate.verification.explorer.zab_node import configuration_of
 
 TICK = 2000 * MILLISECOND
 INIT_LIMIT = 10
 SYNC_LIMIT = 5
 WINDOW = 500
+
+
+def configuration_of(voters: tuple[int, ...], observers: tuple[int, ...] = (), version: int = 0) -> Configuration:
+    """Return a configuration with made-up addresses, for cores that run without a network."""
+    roles = dict.fromkeys(voters, PeerType.PARTICIPANT) | dict.fromkeys(observers, PeerType.OBSERVER)
+    servers = [
+        ServerSpec(sid, Address(f"zk{sid}", 2888), Address(f"zk{sid}", 3888), roles[sid]) for sid in sorted(roles)
+    ]
+    return Configuration(tuple(servers), version)
 
 
 def zxid(epoch: int, counter: int) -> int:

@@ -3,7 +3,16 @@
 from collections.abc import Callable
 
 import pytest
-from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
+from tests.unit.consensus.zab.harness import (
+    INIT_LIMIT,
+    SYNC_LIMIT,
+    TICK,
+    Ensemble,
+    Solo,
+    configuration_of,
+    entries,
+    zxid,
+)
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
@@ -11,7 +20,6 @@ from quorate.consensus.zab.configuration import parse
 from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, PROMPT_INTERVAL, RESEND_MIN
 from quorate.consensus.zab.messages import Notification, State, Vote
 from quorate.consensus.zab.replica import ZabSettings
-from quorate.verification.explorer.zab_node import configuration_of
 
 SECOND = 1000 * MILLISECOND
 

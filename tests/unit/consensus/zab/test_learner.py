@@ -1,7 +1,7 @@
 """What a follower or observer accepts from its leader, and what it leaves behind."""
 
 import pytest
-from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entries, entry, zxid
 
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.messages import (
@@ -25,7 +25,6 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.replica import Append, Received, StoreCurrentEpoch
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-from quorate.verification.explorer.zab_node import configuration_of
 
 NEWLEADER = Acks(first_zxid(2), first_zxid(2))
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 
 import pytest
-from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entry, zxid
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entry, zxid
 
 from quorate.consensus.zab.election import RESEND_MIN
 from quorate.consensus.zab.messages import (
@@ -34,7 +34,6 @@ from quorate.consensus.zab.replica import (
     write_state,
 )
 from quorate.errors import LocalProtocolError
-from quorate.verification.explorer.zab_node import configuration_of
 
 LEADER = Vote(3, 5, 0)
 

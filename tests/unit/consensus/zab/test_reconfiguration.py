@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entries, entry, zxid
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.configuration import Address, Configuration
@@ -35,7 +35,6 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-from quorate.verification.explorer.zab_node import configuration_of
 
 OLD = configuration_of((1, 2, 3), version=zxid(1, 1))
 EPOCH = 2

@@ -3,6 +3,7 @@
 from itertools import combinations
 
 import pytest
+from tests.unit.consensus.zab.harness import configuration_of
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common.jute import INT, LONG, pack_buffer
@@ -10,7 +11,6 @@ from quorate.consensus.zab import configuration
 from quorate.consensus.zab.messages import Activate, ZabEntry
 from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError
-from quorate.verification.explorer.zab_node import configuration_of
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
 from quorate.zookeeper.server.membership import (
