@@ -7,6 +7,7 @@
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make test-long   run every case that CI leaves out of its matrices; `make soak` runs a sample
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
+# make simulate    run a protocol in the simulator, with faults (ARGS="zab --seeds 1..200")
 # make mutants     delete statements and conditions of the safety code, and list those that no test notices (ARGS=--help)
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
@@ -48,7 +49,7 @@ TRANSACTION_MATRICES := tests/compat/transactions \
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up compile demo $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
+.PHONY: up compile demo simulate $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -56,6 +57,9 @@ up: bytecode
 
 demo: bytecode
 	@exec $(BIN)/quorate demo $(ARGS)
+
+simulate: bytecode
+	@exec $(BIN)/python -m lab simulate $(or $(ARGS),--help)
 
 # Start-up time counts, so compile the sources even if the environment tells Python not to write bytecode.
 bytecode: $(VENV)/runtime.stamp
@@ -186,4 +190,4 @@ $(VENV)/collected.stamp: $(VENV)/test.stamp
 
 clean:
 	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis src/quorate.egg-info src/quorate/_compiled benchmarks/zookeeper/load
-	find src tests benchmarks -name __pycache__ -prune -exec rm -rf {} +
+	find src lab tests benchmarks -name __pycache__ -prune -exec rm -rf {} +

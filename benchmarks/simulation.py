@@ -1,4 +1,4 @@
-"""Measure the throughput of ``quorate simulate``. ``--write`` updates docs/benchmarks/simulation.md."""
+"""Measure the throughput of ``python -m lab simulate``. ``--write`` updates docs/benchmarks/simulation.md."""
 
 import argparse
 import subprocess
@@ -13,8 +13,8 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=60, help="the number of seeds (default: %(default)s)")
     arguments = report.parse(parser)
     machine = report.machine()
-    command = ["quorate", "simulate", "zab", "--seeds", f"1..{arguments.seeds}", "--workers", "1"]
-    output = subprocess.run([sys.executable, "-m", *command], check=True, stdout=subprocess.PIPE, text=True).stdout
+    command = ["python", "-m", "lab", "simulate", "zab", "--seeds", f"1..{arguments.seeds}", "--workers", "1"]
+    output = subprocess.run([sys.executable, *command[1:]], check=True, stdout=subprocess.PIPE, text=True).stdout
     transcript = textwrap.indent(f"$ {' '.join(command)}\n{output}", "    ")
     text = f"{machine}.\n\n{transcript}"
     print(text)

@@ -13,6 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 
 PACKAGE = Path("src/quorate")
+LAB = Path("lab")
 API_REFERENCE = Path("docs/api")
 DIRECTIVE = re.compile(r"^::: (\S+)((?:\n +.*)*)", re.MULTILINE)
 """Matches a directive of mkdocstrings: a dotted name, and its options."""
@@ -177,7 +178,9 @@ class Sources:
     """Resolves names across the parsed modules, without importing them."""
 
     def __init__(self, trees: dict[Path, ast.Module]) -> None:
-        self.paths = {".".join(path.with_suffix("").parts[1:]).removesuffix(".__init__"): path for path in trees}
+        self.paths = {
+            ".".join(path.with_suffix("").parts).removeprefix("src.").removesuffix(".__init__"): path for path in trees
+        }
         self.modules = {name: Definition(name, trees[path]) for name, path in self.paths.items()}
 
     def find(self, name: str) -> Definition | None:
@@ -287,6 +290,8 @@ def check_public_parameters(sources: Sources) -> Iterator[Problem]:
 
 
 def is_core(path: Path) -> bool:
+    if not path.is_relative_to(PACKAGE):
+        return False
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
         return rest[0] not in ("conformance", "drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
@@ -297,7 +302,7 @@ def check_package() -> Iterator[Problem]:
     classes = defaultdict[tuple[str, str], list[tuple[Path, int]]](list)
     modules = defaultdict[Path, int](int)
     trees: dict[Path, ast.Module] = {}
-    for path in sorted(PACKAGE.rglob("*.py")):
+    for path in sorted([*PACKAGE.rglob("*.py"), *LAB.rglob("*.py")]):
         source = path.read_text(encoding="utf-8")
         tree = trees[path] = ast.parse(source)
         yield from check_names(path, tree)
@@ -308,7 +313,7 @@ def check_package() -> Iterator[Problem]:
         if is_core(path):
             yield from check_determinism(path, tree)
         modules[path.parent] += path.name != "__init__.py"
-        package = path.relative_to(PACKAGE).parts[0]
+        package = path.relative_to(LAB if path.is_relative_to(LAB) else PACKAGE).parts[0]
         for node in tree.body if path.name not in TWIN_MODULES else ():
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 classes["quorate" if node.name in AMBIGUOUS_CLASSES else package, node.name].append((path, node.lineno))

@@ -12,17 +12,17 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.run import Run
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.engine.trace import Event
-from quorate.simulation.engine.trace_format import SEPARATOR
-from quorate.simulation.protocols import load
-from quorate.simulation.zookeeper import options as zab_options
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.world import World
-from quorate.verification.history import History, Operation
+from lab.checkers.history import History, Operation
+from lab.simulation.engine import trace as kinds
+from lab.simulation.engine.run import Run
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.trace import Event
+from lab.simulation.engine.trace_format import SEPARATOR
+from lab.simulation.protocols import load
+from lab.simulation.zookeeper import options as zab_options
+from lab.simulation.zookeeper.client import ZooKeeperClient
+from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
+from lab.simulation.zookeeper.world import World
 
 IMAGES: Final = Path(__file__).parent.parent / "docs/images"
 SEEDS: Final = range(1, 11)

@@ -4,15 +4,14 @@ It replaces ZooKeeper, Kafka, Redis Sentinel, Consul and Eureka, with their wire
 adds a Multi-Paxos key-value store and two-phase commit.
 
 The protocol code does no I/O. It gets time, connections and files through ``common.environment`` and ``common.disk``,
-which ``runtime`` implements for production and ``simulation`` for deterministic tests.
+which ``runtime`` implements for production and the repository's ``lab`` for deterministic tests.
 
 A package imports only the packages listed below it (see docs/architecture.md)::
 
     cli                     argument parsing and output
-    simulation              deterministic simulation with fault injection
-    verification, fixtures  history checkers and the state explorer; pytest fixtures
+    demos, fixtures         ``quorate demo``; pytest fixtures
     testing                 real clusters for the tests of applications
-    node                    one module for each kind of server process
+    node                    one package for each kind of server process
     console                 the web console
     cluster                 ``quorate up``: the supervisor and status probes
     transactions            two-phase commit across databases

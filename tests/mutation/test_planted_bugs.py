@@ -8,7 +8,7 @@ import pytest
 from tests.mutation.bugs import bugs
 from tests.mutation.search import RUNS_MAX, SEEDS, SEEDS_FILE, find_seed
 
-from quorate.simulation.protocols import load
+from lab.simulation.protocols import load
 
 MINIMUM_DETECTED = {"zab": 55, "paxos": 20}
 STRIDE = 4

@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from spec import tlc, zab_trace
-from spec.spec_trace import record
-from spec.zab_trace import Step, Verdict
 from tests.mutation.bugs.zab import BUGS
 
+from lab.simulation.zookeeper import options as swarm
+from lab.simulation.zookeeper.run import SIMULATION
+from lab.spec import tlc, zab_trace
+from lab.spec.spec_trace import record
+from lab.spec.zab_trace import Step, Verdict
 from quorate.errors import UsageError
-from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.run import SIMULATION
 
-SPEC = Path(__file__).parents[2] / "spec"
+SPEC = Path(__file__).parents[2] / "lab" / "spec"
 STEPS = 250
 """The number of steps to check per trace. A prefix of a behaviour is a behaviour, and TLC's time is superlinear."""
 

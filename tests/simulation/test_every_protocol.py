@@ -3,10 +3,10 @@
 import pytest
 from tests.support.soaking import FIXED_SEED
 
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.engine.trace import DELIVER, SEND
-from quorate.simulation.engine.trace_format import SEPARATOR
-from quorate.simulation.protocols import PROTOCOLS, load
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.engine.trace import DELIVER, SEND
+from lab.simulation.engine.trace_format import SEPARATOR
+from lab.simulation.protocols import PROTOCOLS, load
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -21,11 +21,11 @@ SEEDS = {"zab": 12, "paxos": 12, "shards": 12, "kafka": 40}
 
 def run(build: str, protocol: str, seed: int, trace: Path) -> str:
     """Run one seed and return its output. The events are written to ``trace``."""
-    command = [sys.executable, "-m", "quorate", "simulate", protocol, "--seed", str(seed), "--trace-json", str(trace)]
+    command = [sys.executable, "-m", "lab", "simulate", protocol, "--seed", str(seed), "--trace-json", str(trace)]
     done = subprocess.run(
         command,
         env={**os.environ, "QUORATE_BUILD": build},
-        cwd=trace.parent,
+        cwd=ROOT,
         capture_output=True,
         text=True,
         check=True,

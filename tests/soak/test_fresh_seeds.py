@@ -4,7 +4,7 @@ import pytest
 from tests.support import soaking
 from tests.support.simulation_seeds import fresh
 
-from quorate.simulation.protocols import PROTOCOLS
+from lab.simulation.protocols import PROTOCOLS
 
 SECONDS = 300.0
 

@@ -5,6 +5,9 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.environment import Handler, Listener
 from quorate.errors import StorageError
 from quorate.kafka.log.directory import LogDirectory
@@ -15,9 +18,6 @@ from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import BatchHeader, Record, batches, build, check_crc, records
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 START_MS = 1_700_000_000_000
 TOPIC_ID = bytes(range(16))

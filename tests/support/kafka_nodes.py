@@ -6,18 +6,18 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.machine import Machine, SimulatedEnvironment
+from lab.simulation.engine.network import Network, NetworkConditions
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.trace import Trace
 from quorate.common.disk import LogDisk
 from quorate.common.environment import Connection
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Network, NetworkConditions
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
-from quorate.simulation.engine.trace import Trace
 
 PORT = 9092
 CONTROLLER_PORT = 9093

@@ -29,9 +29,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
+from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
 from quorate.sentinel.monitor.strict.orders import REPLICATION_USER
 from quorate.sentinel.monitor.strict.requirements import REPLICATION_LINE
-from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
 
 REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
 STRICT = "quorate-strict"

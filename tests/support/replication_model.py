@@ -1,7 +1,7 @@
 """A model environment for the replicas of one partition.
 
 It has in-memory logs, a controller that decides as Kafka's does, and messages that are delayed or lost. It tests
-``kafka.replication`` alone. Whole nodes run in ``quorate simulate kafka``.
+``kafka.replication`` alone. Whole nodes run in ``python -m lab simulate kafka``.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,6 +1,6 @@
 """Shared helpers for simulation tests: fixed seeds on all CPUs, and fresh seeds within a time budget.
 
-A failure names its seed. ``quorate simulate PROTOCOL --seed N --trace out.html`` replays and renders it.
+A failure names its seed. ``python -m lab simulate PROTOCOL --seed N --trace out.html`` replays and renders it.
 QUORATE_SEEDS=A..B selects the fresh seeds.
 """
 
@@ -9,10 +9,10 @@ from collections.abc import Iterable
 
 from tests.support import soaking
 
-from quorate.cli.commands.simulate import parse_seeds
+from lab.commands.simulate import parse_seeds
+from lab.simulation.engine.batch import Batch, RunSummary, Totals
+from lab.simulation.protocols import location
 from quorate.runtime.process import syscalls
-from quorate.simulation.engine.batch import Batch, RunSummary, Totals
-from quorate.simulation.protocols import location
 
 _FRESH_SPAN = 10**9
 

@@ -11,6 +11,13 @@ from uuid import NAMESPACE_DNS, uuid5
 
 from tests.support.virtual_consul import OPTIONS, Exchange
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.machine import Machine
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.paxos.options import complete
+from lab.simulation.paxos.world import World
+from lab.simulation.zookeeper.member import CLIENT_PORT, member_config
 from quorate.common.environment import Environment
 from quorate.consensus.paxos import host as paxos
 from quorate.consensus.paxos.host import HostSettings
@@ -34,13 +41,6 @@ from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.registry import Registry
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.machine import Machine
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.paxos.options import complete
-from quorate.simulation.paxos.world import World
-from quorate.simulation.zookeeper.member import CLIENT_PORT, member_config
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.server.member import ZooKeeperMember
 

@@ -9,6 +9,12 @@ from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qsl
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.machine import Machine, SimulatedEnvironment
+from lab.simulation.engine.network import Network, NetworkConditions
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.trace import Trace
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.disk import Sync, Write
 from quorate.consul import config as configuration
@@ -17,12 +23,6 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.node.consul_agent.server import ServerPart
 from quorate.runtime.disk.file_disk import SyncStatistics
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Network, NetworkConditions
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
-from quorate.simulation.engine.trace import Trace
 
 TOKEN = "4fbd9d59-2e6c-4b8e-9a55-0c7d5e1f2a3b"
 """The management token."""

@@ -6,6 +6,9 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import parse_qsl
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.paxos.options import complete
+from lab.simulation.paxos.world import World
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.api import ConsulApi
@@ -18,9 +21,6 @@ from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.paxos.options import complete
-from quorate.simulation.paxos.world import World
 
 CLIENTS = 7002
 MEMBERS = (1, 2, 3)

@@ -7,7 +7,7 @@ keeps its traceback. Little is imported before the Ctrl-C handler is installed.
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from quorate.cli import interrupts
 from quorate.errors import QuorateError, UnavailableError, UsageError
@@ -26,8 +26,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         interrupts.end_at_once()
     from quorate.cli import commands
 
+    return exit_status(lambda: commands.dispatch(sys.argv[1:] if argv is None else argv))
+
+
+def exit_status(command: Callable[[], int]) -> int:
+    """Run a command, report its error if it raises one, and return the exit status."""
     try:
-        status = commands.dispatch(sys.argv[1:] if argv is None else argv)
+        status = command()
         if sys.stdout:
             sys.stdout.flush()
         return status

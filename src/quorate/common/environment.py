@@ -1,6 +1,6 @@
 """The interface through which protocol and server code gets time, timers, randomness and connections.
 
-``runtime`` implements it with asyncio and TCP, and ``simulation`` with a virtual clock and network. Everything is
+``runtime`` implements it with asyncio and TCP, and ``lab.simulation`` with a virtual clock and network. Everything is
 single-threaded: no callback starts while another one runs, and no method blocks.
 
 Times are integers. ``now()`` is in nanoseconds on a monotonic clock with an arbitrary origin. ``wall_ms()`` is in

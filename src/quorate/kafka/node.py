@@ -1,6 +1,6 @@
 """One Kafka node: a controller, a broker, or both. Mirrors Kafka's ``KafkaRaftServer`` and ``BrokerServer``.
 
-It does no I/O of its own. ``node.kafka`` gives it real disks and connections, and ``simulation.kafka`` virtual ones.
+It does no I/O of its own. ``node.kafka`` gives it real disks and connections, and the simulation virtual ones.
 """
 
 from collections.abc import Callable, Mapping

@@ -18,8 +18,8 @@ from tests.support.redis import (
     why_no,
 )
 
+from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD
 from quorate.sentinel.client import execute_confirmed
-from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD
 
 
 def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -> None:

@@ -6,13 +6,13 @@ from typing import Any
 
 from tests.integration.cli.greeter import Greeting
 
+from lab.simulation.engine import nemesis, run, swarm
+from lab.simulation.engine.cluster import Cluster
+from lab.simulation.engine.disk.volumes import Volumes
+from lab.simulation.engine.machine import SimulatedEnvironment
+from lab.simulation.engine.result import Result
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.common.environment import Connection
-from quorate.simulation.engine import nemesis, run, swarm
-from quorate.simulation.engine.cluster import Cluster
-from quorate.simulation.engine.disk.volumes import Volumes
-from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 PORT = 70
 BEAT = 100 * MILLISECOND

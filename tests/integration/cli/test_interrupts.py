@@ -14,9 +14,7 @@ from quorate.cli.interrupts import INTERRUPTED
 pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 60.0
-SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
 MOMENTS = {
-    "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_read", 2), ("select", 5)],
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
     "up": [("cb", 1), ("cb", 30), ("_preload", 2), ("_set_role", 4)],
     "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
@@ -27,8 +25,6 @@ MOMENTS = {
 
 def words(command: str, folder: Path) -> list[str]:
     ports = free_ports(3)
-    if command == "simulate":
-        return SIMULATE
     if command == "watch":
         return ["kv", "watch", "--address", f"127.0.0.1:{ports[0]}", "--timeout", "1000"]
     if command == "up":
@@ -72,7 +68,7 @@ def test_sigint_stops_command_at_any_point(command: str, tmp_path: Path) -> None
 def test_sigint_stops_command_blocked_on_input(tmp_path: Path) -> None:
     pipe = tmp_path / "history"
     os.mkfifo(pipe)
-    command = [sys.executable, "-m", "quorate", "check", str(pipe), "--model", "register"]
+    command = [sys.executable, "-m", "lab", "check", str(pipe), "--model", "register"]
     # Opening the FIFO blocks until the program has opened the other end.
     with subprocess.Popen(command) as process, pipe.open("wb"):
         process.send_signal(signal.SIGINT)
@@ -81,7 +77,7 @@ def test_sigint_stops_command_blocked_on_input(tmp_path: Path) -> None:
 
 def test_ignored_sigint_stays_ignored() -> None:
     """A script that starts the program with ``&`` makes it ignore SIGINT."""
-    command = [sys.executable, "-m", "quorate", "simulate", "tests.mutation.bugs.zab:acknowledge-before-durable"]
+    command = [sys.executable, "-m", "lab", "simulate", "tests.mutation.bugs.zab:acknowledge-before-durable"]
     command += ["--seeds", "1..1000000", "--workers", "1", "--stop-after", "2"]
     ignoring = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *command]
     with subprocess.Popen(ignoring, stdout=subprocess.PIPE) as process:

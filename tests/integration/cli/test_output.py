@@ -139,6 +139,4 @@ def test_tables_and_json_are_consistent(tmp_path: Path) -> None:
         outputs |= {line: quorate.json(*line.split()) for line in ("member list", status, *deletions)}
         outputs["logs"] = plain.json("logs", "kafka", "--tail", "1")
         outputs["fault members"] = Commands().json("fault", "--data-dir", cluster.data_dir, "members")
-    for line in ("simulate zab --seed 1", "explore zab --max-states 50"):
-        outputs[line] = Commands().json(*line.split())
     check_fields(outputs)

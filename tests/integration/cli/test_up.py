@@ -23,9 +23,9 @@ from tests.support.certificates import issue
 from tests.support.processes import free_row, wait_until
 from tests.support.up import Up
 
+from lab.simulation import protocols
 from quorate.cluster.data_dir import CONTROL, MARKER, PORTS_SPANNED
 from quorate.kv.client.sync import Client
-from quorate.simulation import protocols
 
 TIMEOUT_S = 60.0
 

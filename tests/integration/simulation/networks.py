@@ -14,15 +14,15 @@ from tests.integration.simulation.runner import run_until
 from tests.support.processes import free_ports
 from tests.unit.simulation.worlds import TwoMachines
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.network import _FIN, ConnectionEnd
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Environment, Listener
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.network import _FIN, ConnectionEnd
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 
 FLOOD = 3 << 20
 """More bytes than the socket buffers and the high-water mark together."""

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from tests.unit.simulation.lock_service import FORGETFUL, LOCATION, SIMULATION, LockService
 
+from lab.simulation.engine.batch import Batch, RunSummary, Totals
+from lab.simulation.engine.result import Result
 from quorate.errors import QuorateError, UsageError
-from quorate.simulation.engine.batch import Batch, RunSummary, Totals
-from quorate.simulation.engine.result import Result
 
 pytestmark = pytest.mark.slow
 

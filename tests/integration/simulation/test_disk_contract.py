@@ -14,6 +14,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from tests.integration.simulation.runner import check, run_until
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.disk import (
     Allocate,
     File,
@@ -28,9 +31,6 @@ from quorate.common.disk import (
 )
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 MODES: dict[str, dict[str, Any]] = {"kernel": {}, "thread": {"asynchronous": False}, "unsynced": {"sync": False}}
 """The ways in which ``FileDisk`` carries out a batch."""

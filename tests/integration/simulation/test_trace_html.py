@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from tests.unit.simulation.lock_service import FORGETFUL
 
-from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.trace import Event
-from quorate.simulation.engine.trace_file import lines
-from quorate.simulation.engine.trace_html import fault_events, page
+from lab.simulation.engine import trace as kinds
+from lab.simulation.engine.result import Result
+from lab.simulation.engine.trace import Event
+from lab.simulation.engine.trace_file import lines
+from lab.simulation.engine.trace_html import fault_events, page
 
 NODE = shutil.which("node")
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")

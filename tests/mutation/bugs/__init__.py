@@ -2,7 +2,7 @@
 
 Each module has the bugs of one protocol. Each bug is a simulation that the command can run, shrink and draw::
 
-    python -m quorate simulate tests.mutation.bugs.zab:trunc-skipped --seeds 1..60
+    python -m lab simulate tests.mutation.bugs.zab:trunc-skipped --seeds 1..60
 """
 
 from collections.abc import Iterator, Mapping
@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.run import ProtocolSimulation
+from lab.simulation.engine.result import Result
+from lab.simulation.engine.run import ProtocolSimulation
 
 
 class Patch(NamedTuple):
@@ -36,7 +36,7 @@ def patched(*patches: Patch) -> Iterator[None]:
 
 
 class Bug:
-    """A ``quorate.simulation.engine.result.Simulation`` of a protocol with one planted bug."""
+    """A ``lab.simulation.engine.result.Simulation`` of a protocol with one planted bug."""
 
     def __init__(
         self,

@@ -7,6 +7,8 @@ from typing import Any, Final
 from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.registry import bind_to_no_check
 
+from lab.simulation.agents.run import SIMULATION
+from lab.simulation.engine.scheduler import SECOND
 from quorate.consul.agent import failover, server_pool
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.agent.state import LocalState
@@ -20,8 +22,6 @@ from quorate.kv.protocol.commands import Write
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Done, Transaction
 from quorate.registry.state import rows, transaction
-from quorate.simulation.agents.run import SIMULATION
-from quorate.simulation.engine.scheduler import SECOND
 
 _write = KvEndpoint._write
 _plan = members._plan

@@ -6,6 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.kafka.run import SIMULATION
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.cluster_clock import ClusterClock
@@ -32,8 +34,6 @@ from quorate.kafka.replication.log_dirs import LogDirManager
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.unclean_recovery import UncleanRecovery
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.kafka.run import SIMULATION
 
 _fetched = LeaderState.on_fetch
 _check_commit = ConsumerGroup.check_commit

@@ -6,6 +6,9 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
+from lab.simulation.engine.scheduler import MILLISECOND
+from lab.simulation.paxos.options import FAULTS
+from lab.simulation.paxos.run import SIMULATION
 from quorate.common.disk import Disk, Done, Sync
 from quorate.consensus.contract import Outbox
 from quorate.consensus.paxos import journal as journals
@@ -42,9 +45,6 @@ from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.service import KvService
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import LEASE, KvStateMachine
-from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.paxos.options import FAULTS
-from quorate.simulation.paxos.run import SIMULATION
 
 _LEASED: Final = {"heartbeat": 20 * MILLISECOND, "election_timeout": 160 * MILLISECOND, "lease": 160 * MILLISECOND}
 _UNLEASED: Final = {"lease": 0}

@@ -6,6 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.registry.run import SIMULATION
 from quorate.kv.protocol.rows import EXPECT, RowOperation
 from quorate.kv.server import service as services
 from quorate.kv.server.barrier import ReadBarrier
@@ -16,8 +18,6 @@ from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.health import monitor
 from quorate.registry.state.replica import CatalogReplica, Done, Plan, _Commit
 from quorate.registry.state.transaction import Transaction
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.registry.run import SIMULATION
 
 _hold = Tables.hold
 _bind_session = Transaction.bind_session

@@ -5,6 +5,19 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.sentinel.options import (
+    ADDRESS_REUSED,
+    REPLICA_GONE,
+    REPLICA_LOADING,
+    REPLICAS_EMPTY,
+    RESTARTS_TWICE,
+    RETURNS,
+    ROLLING_RESTART,
+    STATE_LOST,
+    SUCCESSOR_EMPTY,
+)
+from lab.simulation.sentinel.run import SIMULATION
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import persistence
 from quorate.sentinel.monitor.agreement.group import Agreement
@@ -27,19 +40,6 @@ from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.sentinel.options import (
-    ADDRESS_REUSED,
-    REPLICA_GONE,
-    REPLICA_LOADING,
-    REPLICAS_EMPTY,
-    RESTARTS_TWICE,
-    RETURNS,
-    ROLLING_RESTART,
-    STATE_LOST,
-    SUCCESSOR_EMPTY,
-)
-from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record
 _heard = HelloHandler.process

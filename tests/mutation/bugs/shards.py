@@ -6,6 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
+from lab.simulation.engine.scheduler import MILLISECOND
+from lab.simulation.shards.run import SIMULATION
 from quorate.kv.protocol import commands, decisions, intent_resolver
 from quorate.kv.protocol.intent_resolver import Work
 from quorate.kv.protocol.results import Locker
@@ -13,8 +15,6 @@ from quorate.kv.server import service as services
 from quorate.kv.store.intents import Intent, Locks, Outcomes
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import KvStateMachine
-from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.shards.run import SIMULATION
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.flow import Failed, Flow, gather
 from quorate.transactions.protocol.participant import Branch, Vote

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
-from quorate.simulation.engine.scheduler import SECOND
+from lab.simulation.engine.scheduler import SECOND
 
 
 @pytest.fixture

@@ -28,11 +28,11 @@ from tests.unit.kafka.cluster_operations import (
     set_elr,
 )
 
+from lab.simulation.engine.scheduler import SECOND
 from quorate.common.disk import Truncate
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
-from quorate.simulation.engine.scheduler import SECOND
 
 pytestmark = pytest.mark.slow
 

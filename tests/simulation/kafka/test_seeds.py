@@ -3,9 +3,9 @@
 import pytest
 from tests.support.simulation_seeds import passed
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.kafka import options
-from quorate.simulation.kafka.run import SIMULATION, Run
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.kafka import options
+from lab.simulation.kafka.run import SIMULATION, Run
 
 pytestmark = pytest.mark.slow
 

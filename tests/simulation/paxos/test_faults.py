@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.consensus.paxos.group import Group
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 
 pytestmark = pytest.mark.slow
 

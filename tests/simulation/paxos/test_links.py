@@ -6,11 +6,11 @@ from random import Random
 import pytest
 from tests.unit.simulation.worlds import TwoMachines
 
+from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.common.environment import MILLISECOND, Connection
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import Handshake
 from quorate.consensus.paxos.links import Links
-from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 
 PORT = 7000
 IDLE = 200 * MILLISECOND

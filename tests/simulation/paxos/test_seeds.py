@@ -7,7 +7,7 @@ import sys
 import pytest
 from tests.support.simulation_seeds import passed
 
-from quorate.simulation.paxos.run import SIMULATION
+from lab.simulation.paxos.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,7 @@ def test_catch_up_in_the_smallest_steps_keeps_invariants(monkeypatch: pytest.Mon
 @pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.soak)])
 def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
-        "from quorate.simulation.paxos.run import SIMULATION\n"
+        "from lab.simulation.paxos.run import SIMULATION\n"
         "from zlib import crc32\n"
         f"for seed in range(1, {seeds + 1}):\n"
         "    traced = SIMULATION.run(seed, None, True)\n"

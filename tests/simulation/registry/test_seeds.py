@@ -3,8 +3,8 @@
 import pytest
 from tests.support.simulation_seeds import passed
 
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.registry.run import SIMULATION
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.registry.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 

@@ -3,14 +3,14 @@
 from collections.abc import Callable
 from typing import Any
 
+from lab.simulation.engine import trace as kinds
+from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND
+from lab.simulation.sentinel import options
+from lab.simulation.sentinel.redis import RedisServer
+from lab.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.resp import Value
-from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND
-from quorate.simulation.sentinel import options
-from quorate.simulation.sentinel.redis import RedisServer
-from quorate.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 
 FAULT_FREE = {
     "sentinels": 3,

@@ -3,9 +3,9 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.sentinel.monitor.election import EPOCH_LEAP, FORCED_VOTE_TIMEOUT
 from quorate.sentinel.monitor.epochs import highest_epoch
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 ALL = (1, 2, 3)
 FIELDS = ("vote", "current", "config")

@@ -3,9 +3,9 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
 from quorate.sentinel.protocol.resp import CommandError
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 LEADER = [
     "+new-epoch",

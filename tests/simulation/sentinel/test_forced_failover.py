@@ -7,9 +7,9 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_switchover import check_writes
 from tests.support.matrices import sliced
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.sentinel.client import RedisCall
 from quorate.sentinel.protocol.resp import command
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.client import RedisCall
 
 STALL_MS = 5000
 

@@ -8,15 +8,15 @@ from tests.simulation.sentinel.test_data_guard import foreign_disk, restart
 from tests.simulation.sentinel.test_forced_failover import send
 from tests.simulation.sentinel.test_strict import Strict
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.sentinel import options
+from lab.simulation.sentinel.acl import User
+from lab.simulation.sentinel.persistence import OPEN_USERS
+from lab.simulation.sentinel.run import SIMULATION
+from lab.simulation.sentinel.world import MASTER
 from quorate.errors import StorageError
 from quorate.sentinel.protocol.master_health import MasterHealth, parse_health
 from quorate.sentinel.protocol.resp import ReplyError
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel import options
-from quorate.simulation.sentinel.acl import User
-from quorate.simulation.sentinel.persistence import OPEN_USERS
-from quorate.simulation.sentinel.run import SIMULATION
-from quorate.simulation.sentinel.world import MASTER
 
 LIGHT = {"think": 200 * MILLISECOND, "down_after": SECOND}
 QUORUM_OK = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"

@@ -3,9 +3,9 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.sentinel.world import address_of, name_of
 from quorate.sentinel.monitor.instances import S_DOWN
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.world import address_of, name_of
 
 TIMEOUT = 10 * SECOND
 """The duration of a slow lookup. down-after-milliseconds is 500."""

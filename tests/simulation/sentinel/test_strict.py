@@ -3,13 +3,13 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.sentinel.acl import User
+from lab.simulation.sentinel.world import MASTER
 from quorate.sentinel.config.agreement_state import VALUE_MAX
 from quorate.sentinel.monitor.instances import O_DOWN
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
 from quorate.sentinel.protocol.resp import ReplyError
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.acl import User
-from quorate.simulation.sentinel.world import MASTER
 
 
 class Strict(Scenario):

@@ -7,10 +7,10 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_health import until_all_say
 from tests.simulation.sentinel.test_strict import Strict
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from lab.simulation.sentinel.world import MASTER
 from quorate.sentinel.monitor.monitor import NOT_SAVED
 from quorate.sentinel.protocol.resp import ReplyError
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.world import MASTER
 
 LIGHT = {"think": 100 * MILLISECOND, "down_after": 2 * SECOND}
 SECOND_SERVER, LAST = FIRST + 1, FIRST + 2

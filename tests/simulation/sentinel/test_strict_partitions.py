@@ -18,10 +18,10 @@ from tests.simulation.sentinel.scenario import Scenario
 from tests.simulation.sentinel.test_health import assessments, until_all_say
 from tests.simulation.sentinel.test_strict_liveness import block
 
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.sentinel.client import RedisCall
+from lab.simulation.sentinel.redis import RedisServer
 from quorate.sentinel.protocol.resp import Value, command
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.sentinel.client import RedisCall
-from quorate.simulation.sentinel.redis import RedisServer
 
 SENTINELS, MASTER, REPLICAS = "Lab", "M", "xy"
 """L is the first leader, a and b are the other sentinels, M is the first master, and x and y are its replicas."""

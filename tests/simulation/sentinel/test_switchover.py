@@ -6,8 +6,8 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.support.matrices import sliced
 
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 REPLICAS = (FIRST + 1, FIRST + 2)
 

@@ -3,7 +3,7 @@
 import pytest
 from tests.support.simulation_seeds import passed
 
-from quorate.simulation.shards.run import SIMULATION
+from lab.simulation.shards.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 

@@ -4,10 +4,10 @@ from itertools import count
 
 import pytest
 from tests.support.matrices import sliced
-from tests.unit.verification.workload import KINDS, generate, model_for
+from tests.unit.checkers.workload import KINDS, generate, model_for
 
-from quorate.verification.checkers.linearizability import Verdict, check
-from quorate.verification.history import History
+from lab.checkers.history import History
+from lab.checkers.linearizability import Verdict, check
 
 pytestmark = pytest.mark.slow
 

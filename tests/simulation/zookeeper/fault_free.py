@@ -1,9 +1,9 @@
 """A simulated ZooKeeper world without random faults, for directed tests."""
 
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND
-from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.world import World
-from quorate.verification.history import Operation
+from lab.checkers.history import Operation
+from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND
+from lab.simulation.zookeeper import options as swarm
+from lab.simulation.zookeeper.world import World
 
 
 def quiet(seed: int, members: int, **changes: object) -> World:

@@ -4,10 +4,10 @@ import pytest
 from tests.simulation.zookeeper.fault_free import quiet
 from tests.simulation.zookeeper.test_recovery import clients
 
+from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.consensus.zab.replica import ServiceEvent
-from quorate.simulation.engine.scheduler import SECOND, RandomStream
-from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.zookeeper.server import member
 from quorate.zookeeper.server.member import ZooKeeperMember
 

@@ -2,11 +2,11 @@
 
 from tests.simulation.zookeeper.test_sessions import Ensemble
 
+from lab.checkers.history import NEVER, Operation
+from lab.simulation.engine.scheduler import SECOND
+from lab.simulation.zookeeper.client import ZooKeeperClient
 from quorate.common.disk import Write
 from quorate.consensus.zab.messages import State, first_zxid
-from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.verification.history import NEVER, Operation
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code

@@ -8,12 +8,12 @@ from random import Random
 import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
-from quorate.simulation.zookeeper.world import World
-from quorate.verification.history import History
+from lab.checkers.history import History
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.zookeeper.client import ZooKeeperClient
+from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
+from lab.simulation.zookeeper.workload import ZooKeeperWorkload
+from lab.simulation.zookeeper.world import World
 
 RECOVERY_MAX = 150 * MILLISECOND
 """Twice the measured time. An election that waits for a resend or for finalize_wait takes over 200 ms."""

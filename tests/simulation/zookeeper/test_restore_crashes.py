@@ -9,13 +9,13 @@ from tests.support.matrices import sliced
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.persistence.data_dir import apply, create
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.common.disk import Sync, Write
 from quorate.consensus.watermark import Watermark
 from quorate.net.http.message import Pending, Request
 from quorate.runtime.process.usage import host_environment, usage
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.zookeeper.admin.commands import COMMAND_URL, AdminCommands
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.privileged_commands import PrivilegedCommands

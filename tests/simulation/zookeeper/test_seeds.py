@@ -7,7 +7,7 @@ import sys
 import pytest
 from tests.support.simulation_seeds import passed
 
-from quorate.simulation.zookeeper.run import SIMULATION
+from lab.simulation.zookeeper.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,7 @@ def test_members_that_compare_histories_and_lists_find_no_false_conflict() -> No
 @pytest.mark.parametrize("seeds", [3, pytest.param(12, marks=pytest.mark.soak)])
 def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
-        "from quorate.simulation.zookeeper.run import SIMULATION\n"
+        "from lab.simulation.zookeeper.run import SIMULATION\n"
         "from zlib import crc32\n"
         f"for seed in range({seeds}):\n"
         "    traced = SIMULATION.run(seed, None, True)\n"

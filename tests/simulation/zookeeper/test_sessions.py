@@ -6,10 +6,10 @@ from random import Random
 import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.verification.history import NEVER, History, Operation
+from lab.checkers.history import NEVER, History, Operation
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.zookeeper.client import ZooKeeperClient
+from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 
 
 class Ensemble:

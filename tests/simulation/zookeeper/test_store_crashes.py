@@ -13,13 +13,13 @@ from tests.support.matrices import sliced
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.persistence.data_dir import apply, create
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.machine import SimulatedEnvironment
+from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
 from quorate.common.disk import Done, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
 
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
-from quorate.simulation.zookeeper.world import MemberIncarnation, World
-from quorate.verification.history import History
+from lab.checkers.history import History
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.zookeeper.client import ZooKeeperClient
+from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
+from lab.simulation.zookeeper.workload import ZooKeeperWorkload
+from lab.simulation.zookeeper.world import MemberIncarnation, World
 from quorate.zookeeper.persistence.term_file import PATH
 from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.server.history_guard import HistoryGuard

@@ -26,18 +26,17 @@ from typing import Any
 from tests.support.measurement.deletions import OPERATIONS, deletions
 
 PACKAGE = Path(__file__).resolve().parents[3] / "src" / "quorate"
-_SIMULATIONS = ("simulate", "explore")
 _PROPERTIES = {"zookeeper": "zoo.cfg", "kafka": "server.properties"}
 _AUDITED = frozenset({"os.remove", "os.rmdir", "os.rename", "os.truncate", "shutil.rmtree", "shutil.move"})
 _SAVE_SECONDS = 0.2
 
 
 def start(folder: str) -> None:
-    """Record into ``folder`` if this process is the program ``quorate``, and does not run a simulation."""
+    """Record into ``folder`` if this process is the program ``quorate``."""
     words = sys.orig_argv[1:]
     while words and words[0].startswith("-"):
         words = words[1:]
-    if len(words) > 1 and os.path.basename(words[0]) == "quorate" and words[1] not in _SIMULATIONS:
+    if len(words) > 1 and os.path.basename(words[0]) == "quorate":
         Recorder(folder, words[1])
 
 

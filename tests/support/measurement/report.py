@@ -16,7 +16,7 @@ from tests.support.measurement import options
 from tests.support.measurement.deletions import deletions
 from tests.support.measurement.recorder import PACKAGE
 
-NOT_SERVERS = ("simulation", "verification", "testing", "fixtures.py")
+NOT_SERVERS = ("testing", "fixtures.py")
 """The parts of the package that are tools for tests."""
 
 

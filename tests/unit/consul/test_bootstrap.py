@@ -6,6 +6,12 @@ from random import Random
 
 import pytest
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.machine import Machine, SimulatedEnvironment
+from lab.simulation.engine.network import Network, NetworkConditions
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.trace import Trace
 from quorate.common.environment import BaseHandler, Connection
 from quorate.consul.server import state as records
 from quorate.consul.server.membership import ServerMembership
@@ -14,12 +20,6 @@ from quorate.consul.server.state import Contact, State, Status, Voters
 from quorate.errors import CorruptionError
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Network, NetworkConditions
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
-from quorate.simulation.engine.trace import Trace
 
 SERVER_PORT, AGENT_PORT = 8300, 8301
 

@@ -8,6 +8,9 @@ from typing import Any
 import pytest
 from tests.support.clock import Clock
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.disk import Write
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
@@ -26,9 +29,6 @@ from quorate.consul.http.router import Router
 from quorate.errors import ConfigError, CorruptionError
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.state.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 CONFIG = AgentConfig("a", "00000000-0000-0000-0000-00000000000a")
 HEARTBEAT = Check("beat", "Beat", kind=TTL, ttl_ms=10_000)

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl
 import pytest
 from tests.support import virtual_agents
 
+from lab.simulation.engine.scheduler import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
@@ -28,7 +29,6 @@ from quorate.registry.curator import bridge
 from quorate.registry.health.checks import needs_host
 from quorate.registry.state.hosts import host_of_node, node_name
 from quorate.registry.state.records import OUT_OF_SERVICE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
-from quorate.simulation.engine.scheduler import SECOND
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
 from quorate.zookeeper.protocol.constants import ALL, READ

@@ -5,11 +5,11 @@ from random import Random
 
 from tests.support.kafka_logs import VirtualTime
 
+from lab.simulation.engine.scheduler import Scheduler
 from quorate.eureka.applications import DELTA_RETENTION, Applications
 from quorate.net.backlog import Backlog
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import Instance
-from quorate.simulation.engine.scheduler import Scheduler
 
 
 def test_old_changes_are_dropped_without_a_delta_request() -> None:

@@ -7,9 +7,9 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch_topic, one_node, produce, values
 
+from lab.simulation.engine.disk import device
 from quorate.errors import TooManyOpenFilesError
 from quorate.kafka.protocol import Api
-from quorate.simulation.engine.disk import device
 
 PARTITIONS = 12
 

@@ -4,6 +4,7 @@ import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create
 
+from lab.simulation.engine.scheduler import SECOND
 from quorate.common.disk import Write
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER
@@ -11,7 +12,6 @@ from quorate.kafka.metadata.records import pack_entry
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.quorum import kraft_import
-from quorate.simulation.engine.scheduler import SECOND
 
 FEATURES = {"metadata.version": 30, ELR_FEATURE: 1, "transaction.version": 1}
 USER = {"name": "app", "mechanism": 2, "salt": b"s", "stored_key": b"k", "server_key": b"v", "iterations": 4096}

@@ -6,13 +6,13 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
+from lab.simulation.engine.scheduler import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.registry.state.records import PASSING, TTL, Check, Instance
-from quorate.simulation.engine.scheduler import SECOND
 
 TTL_S = 10
 

@@ -1,7 +1,7 @@
 """Self-preservation limits how many leases may expire when heartbeats stop."""
 
+from lab.simulation.engine.scheduler import SECOND
 from quorate.registry.health.self_preservation import SelfPreservation
-from quorate.simulation.engine.scheduler import SECOND
 
 
 class Clock:

@@ -8,11 +8,11 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from lab.simulation.engine import trace as kinds
+from lab.simulation.engine.result import Result
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.trace import Trace
 from quorate.errors import UsageError
-from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
-from quorate.simulation.engine.trace import Trace
 
 FAULTS = ("crash", "cut", "pause")
 HOLD = 20 * MILLISECOND
@@ -155,7 +155,7 @@ class _Run:
 
 
 class LockService:
-    """Implements ``quorate.simulation.engine.result.Simulation``, optionally with a bug."""
+    """Implements ``lab.simulation.engine.result.Simulation``, optionally with a bug."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug

@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.disk.power_loss import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import LocalProtocolError, StorageError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.disk.power_loss import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 SEEDS = range(200)
 

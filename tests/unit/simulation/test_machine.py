@@ -4,7 +4,7 @@ from random import Random
 
 from tests.unit.simulation.worlds import TwoMachines
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Clock
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, Clock
 
 
 def test_a_clock_drifts_and_jumps_but_never_goes_back() -> None:

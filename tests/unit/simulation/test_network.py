@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.simulation.worlds import PORT, TwoMachines
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.network import HIGH_WATER, KERNEL_BUFFER
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.errors import UsageError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.network import HIGH_WATER, KERNEL_BUFFER
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 
 
 def blob(size: int) -> bytes:

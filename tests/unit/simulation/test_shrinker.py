@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from tests.unit.simulation.lock_service import EXPLODING, FORGETFUL
 
-from quorate.simulation.engine.guarded import GuardedSimulation
-from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.shrinker import differences, failure_kind, shrink
-from quorate.simulation.protocols import PROTOCOLS, load
+from lab.simulation.engine.guarded import GuardedSimulation
+from lab.simulation.engine.result import Result
+from lab.simulation.engine.shrinker import differences, failure_kind, shrink
+from lab.simulation.protocols import PROTOCOLS, load
 
 
 class FakeSimulation:

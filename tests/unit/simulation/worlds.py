@@ -2,11 +2,11 @@
 
 from random import Random
 
+from lab.simulation.engine.machine import Machine, SimulatedEnvironment
+from lab.simulation.engine.network import ConnectionEnd, Network, NetworkConditions
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.trace import Trace
 from quorate.common.environment import Connection
-from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import ConnectionEnd, Network, NetworkConditions
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
-from quorate.simulation.engine.trace import Trace
 
 PORT = 7000
 

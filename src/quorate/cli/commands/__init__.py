@@ -125,7 +125,7 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
         ),
         "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
     },
-    "testing and verification": {
+    "testing": {
         "run": (
             "run a command, such as your tests, with a cluster of its own",
             "run --topic orders:3 -- go test ./...",
@@ -136,12 +136,6 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "fault kill zookeeper/leader",
             "fault cut kafka/2",
             "fault heal",
-        ),
-        "check": ("check a recorded history against a consistency model", "check history.edn --model kv"),
-        "simulate": (
-            "run deterministic simulations of a protocol with fault injection",
-            "simulate zab --seeds 1..200",
-            "simulate zab --seed 7 --trace run.html",
         ),
     },
 }

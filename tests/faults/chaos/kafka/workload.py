@@ -18,8 +18,8 @@ from tests.support.kafka import Cluster, java
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
-from quorate.verification.checkers import kafka as checker
-from quorate.verification.history import History
+from lab.checkers import kafka as checker
+from lab.checkers.history import History
 
 TIMEOUT = 90
 SEND_INTERVAL = 0.004

@@ -33,8 +33,8 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 
+from lab.checkers import table
 from quorate.kv.client.aio import Client
-from quorate.verification.checkers import table
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "8"))
 ROUND_SECONDS = 5.0
@@ -272,7 +272,7 @@ def test_no_acknowledged_write_is_lost(
         try:
             times = run_faults(Chaos(cluster, network, load), list(failures), rounds)
         finally:
-            # Input for `quorate check`.
+            # Input for `python -m lab check`.
             load.registers.write(tmp_path / "registers.jsonl")
             load.transactions.write(tmp_path / "transactions.jsonl")
     grouped: dict[str, list[float]] = {}

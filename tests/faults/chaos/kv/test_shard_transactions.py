@@ -24,10 +24,10 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 from tests.support.shards import SHARDS
 
+from lab.checkers import list_append
+from lab.checkers.history import History, Operation
 from quorate.errors import QuorateError
 from quorate.transactions.sync import Coordinator
-from quorate.verification.checkers import list_append
-from quorate.verification.history import History, Operation
 
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "15"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")

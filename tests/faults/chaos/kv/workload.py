@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
+from lab.checkers.history import History, Operation
 from quorate.kv.client.aio import Client
 from quorate.kv.client.errors import ConflictError, DeadlineExceededError, KvError, OutcomeUnknownError
 from quorate.kv.client.records import Event, Item
 from quorate.kv.client.transaction import AsyncTransaction
-from quorate.verification.history import History, Operation
 
 TIMEOUT = 4.0
 """The timeout of an operation in seconds. After it, the outcome is unknown."""

@@ -6,10 +6,10 @@ from pathlib import Path
 from tests.support.ensembles import Ensemble
 from tests.support.zookeeper_trees import Tree
 
+from lab.checkers import zookeeper
+from lab.checkers.history import History
+from lab.simulation.zookeeper.requests import stat_fields
 from quorate.common.disk import Done, File, Operation
-from quorate.simulation.zookeeper.requests import stat_fields
-from quorate.verification.checkers import zookeeper
-from quorate.verification.history import History
 from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.persistence.txn_log import LogReader, log_files
 from quorate.zookeeper.protocol.txns import unpack_txn

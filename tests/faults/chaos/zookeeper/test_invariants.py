@@ -21,8 +21,8 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import Tree, assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.verification.checkers import zookeeper
-from quorate.verification.history import History, Operation
+from lab.checkers import zookeeper
+from lab.checkers.history import History, Operation
 from quorate.zookeeper.protocol.constants import Op
 
 Recording = tuple[History, zookeeper.Log, Tree]

@@ -283,7 +283,7 @@ def test_no_acknowledged_write_is_lost(
             ):
                 times = run_faults(Chaos(ensemble, network, record), list(NETWORK_FAILURES), rounds)
     finally:
-        # Input for `quorate check`.
+        # Input for `python -m lab check`.
         record.history.write(tmp_path / "history.jsonl")
     grouped: dict[str, list[float]] = {}
     for name, seconds in times:

@@ -1,6 +1,6 @@
 """Clients that read and write under faults. Each has its own thread and sessions, and all share one history.
 
-The history has the format of ``quorate.verification.checkers.zookeeper``: one process per session, with every request
+The history has the format of ``lab.checkers.zookeeper``: one process per session, with every request
 and every connection event. If a connection breaks or is silent for TIMEOUT seconds, the request's outcome is unknown.
 The session then moves to another member, as it would in a client library.
 """
@@ -22,8 +22,8 @@ from kazoo.handlers.threading import KazooTimeoutError
 from tests.support.ensembles import Member
 from tests.support.zookeeper_wire import NO_PASSWORD, Frame, RawClient, ServerClosedError
 
-from quorate.simulation.zookeeper import requests
-from quorate.verification.history import History, Operation
+from lab.checkers.history import History, Operation
+from lab.simulation.zookeeper import requests
 from quorate.zookeeper.client.requests import HEADER, read_event
 from quorate.zookeeper.client.watches import ClientWatchManager
 from quorate.zookeeper.protocol.constants import SET_WATCHES_XID, Code

@@ -5,9 +5,9 @@ from typing import Final
 
 from tests.mutation.bugs import Bug, Patch
 
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.learner import Learner
-from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.server.member import ZooKeeperMember
 
 

@@ -7,6 +7,8 @@ from unittest import mock
 from tests.mutation.bugs import Bug, Patch, patched
 from tests.mutation.bugs.zab.options import SLOW_WRITES
 
+from lab.simulation.zookeeper.options import GLOBAL_SESSIONS
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.consensus.contract import Outbox
 from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
@@ -26,8 +28,6 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch, ZabReplica, ZabSettings
-from quorate.simulation.zookeeper.options import GLOBAL_SESSIONS
-from quorate.simulation.zookeeper.run import SIMULATION
 
 _peer = Peer.__init__
 _flush = Leader._flush

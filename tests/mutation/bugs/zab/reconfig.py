@@ -6,15 +6,15 @@ from typing import Final
 
 from tests.mutation.bugs import Bug, Patch
 
+from lab.simulation.engine.scheduler import MILLISECOND
+from lab.simulation.zookeeper.options import GLOBAL_SESSIONS
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.disk import Done, Operation, Remove, Sync
 from quorate.consensus.zab.configuration import Configuration, ServerSpec
 from quorate.consensus.zab.leader import Leader, LearnerState
 from quorate.consensus.zab.learner import Learner
 from quorate.consensus.zab.messages import Activate, FollowerInfo, NewLeader, Notification
 from quorate.consensus.zab.peer import Peer
-from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.zookeeper.options import GLOBAL_SESSIONS
-from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.config import dynamic_files
 from quorate.zookeeper.config.dynamic_files import NEXT_SUFFIX, DynamicFiles
 from quorate.zookeeper.persistence.store import Store

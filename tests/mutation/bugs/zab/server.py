@@ -7,9 +7,9 @@ from typing import Final
 from tests.mutation.bugs import Bug, Patch
 from tests.mutation.bugs.zab.options import LAGGING_FOLLOWERS, SLOW_WRITES
 
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.jute import LONG
 from quorate.consensus.zab.peer import Peer
-from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.persistence.snapshot import snapshot_stream
 from quorate.zookeeper.protocol.acl import Acl
 from quorate.zookeeper.protocol.constants import PERSISTENT_SEQUENTIAL, Code, Op

@@ -7,9 +7,9 @@ from typing import Final
 from tests.mutation.bugs import Bug, Patch
 from tests.mutation.bugs.zab.options import SLOW_WRITES
 
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import Message
-from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.persistence import snapshot
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import CloseSession, Txn

@@ -7,10 +7,10 @@ from zlib import adler32
 
 from tests.mutation.bugs import Bug, Patch
 
+from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError
-from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.persistence import purge, recovery, snapshot, snapshot_writer, store, txn_log
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.snapshot_install import Installation, Step

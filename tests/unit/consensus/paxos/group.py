@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
 
+from lab.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream, Scheduler
 from quorate.consensus.paxos.messages import (
     AdoptLog,
     AppendLog,
@@ -23,7 +24,6 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream, Scheduler
 
 
 class Store:

@@ -11,6 +11,9 @@ from unittest.mock import Mock
 
 from tests.support.clock import Clock
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.environment import Handler, Listener
 from quorate.consensus.paxos import journal, snapshot_transfer, snapshots, wire
@@ -40,9 +43,6 @@ from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
 from quorate.consensus.state_machine import Restorer
 from quorate.errors import RemoteProtocolError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import RandomStream, Scheduler
 
 Item = TypeVar("Item")
 

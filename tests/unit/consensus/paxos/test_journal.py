@@ -10,15 +10,15 @@ from zlib import crc32
 import pytest
 from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.disk import Remove
 from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
 from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
 

@@ -8,6 +8,9 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.consensus.paxos.harness import Letters, ManualDisk
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.disk import Operation, Rename, Sync, Write
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.group import Group, Limits
@@ -16,9 +19,6 @@ from quorate.consensus.paxos.messages import Lagging
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.consensus.terms import Term
 from quorate.errors import CorruptionError, QuorateError, StorageError, UsageError
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 GROUP = 1
 INDEX = 7

@@ -10,11 +10,11 @@ from tests.unit.kafka.cluster_operations import partition_state
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, consumer_heartbeat, coordinator, join
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
+from lab.simulation.engine.network import ConnectionEnd
+from lab.simulation.engine.scheduler import SECOND
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.simulation.engine.network import ConnectionEnd
-from quorate.simulation.engine.scheduler import SECOND
 
 INTERNAL_TOPICS = {
     "offsets_topic_num_partitions": 1,

@@ -6,6 +6,8 @@ import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce
 
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.bootstrap import METADATA_VERSION
@@ -14,8 +16,6 @@ from quorate.kafka.metadata.replay import MetadataRecord
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 

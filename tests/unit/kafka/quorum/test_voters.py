@@ -2,6 +2,8 @@
 
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Write
 from quorate.consensus.paxos.host import REJOINED
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -10,8 +12,6 @@ from quorate.kafka.log.meta_properties import MetaProperties, pack_meta_properti
 from quorate.kafka.protocol import Api, ErrorCode, Message, pack
 from quorate.kafka.protocol.batches import CONTROL, Record, build
 from quorate.kafka.quorum import kraft_import, member
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import RandomStream
 
 CLUSTER = "4L6g3nShT-eMCtK--X86sw"
 

@@ -6,6 +6,9 @@ from typing import Any, NamedTuple, cast
 from tests.support.kafka_logs import VirtualTime
 from tests.unit.kafka.client_requests import batch, values
 
+from lab.simulation.engine.disk.device import VirtualDisk
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.common.environment import Connection, Handler
 from quorate.errors import StorageError
 from quorate.kafka.config.replication import ReplicationSettings
@@ -27,9 +30,6 @@ from quorate.kafka.protocol.replica_fetch import ReplicaFetch, SentRow, read_req
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_fetcher import ReplicaFetcherManager
 from quorate.kafka.replication.replica_manager import ReplicaManager
-from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 LAG_MS = 1000
 DIRECTORY_IDS = (b"1" * 16, b"2" * 16)

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from tests.unit.kafka.replication.broker_bench import Broker, row, stored_batch
 
+from lab.simulation.engine.scheduler import MILLISECOND
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.replica_fetch import SentRow
 from quorate.kafka.replication import replica_fetcher
-from quorate.simulation.engine.scheduler import MILLISECOND
 
 
 def following(*records: str, partitions: int = 2, **configs: Any) -> Broker:

@@ -8,6 +8,7 @@ import pytest
 from tests.unit.kafka.client_requests import batch, values
 from tests.unit.kafka.replication.broker_bench import LAG_MS, Broker
 
+from lab.simulation.engine.scheduler import MILLISECOND
 from quorate.common.disk import Write
 from quorate.errors import StorageError
 from quorate.kafka.log.reader import FileSlice
@@ -16,7 +17,6 @@ from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.replica_fetch import ReceivedRow, ReplicaFetch, read_response
 from quorate.kafka.replication import follower_session
 from quorate.kafka.replication.follower_session import FollowerSession
-from quorate.simulation.engine.scheduler import MILLISECOND
 
 
 class Fetch:

@@ -8,11 +8,11 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 from tests.unit.kafka.cluster_operations import log_of, start_cluster
 
+from lab.simulation.engine.scheduler import MILLISECOND
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.replica_fetch import write_request
 from quorate.kafka.replication import replica_fetcher
-from quorate.simulation.engine.scheduler import MILLISECOND
 
 
 def three_nodes() -> tuple[Nodes, Client]:

@@ -3,12 +3,12 @@
 import random
 from collections.abc import Callable
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.world import World
-from quorate.verification.history import History, Operation
+from lab.checkers.history import History, Operation
+from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.zookeeper import options as swarm
+from lab.simulation.zookeeper.client import ZooKeeperClient
+from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
+from lab.simulation.zookeeper.world import World
 
 
 def quiet_world(seed: int, **changes: object) -> World:

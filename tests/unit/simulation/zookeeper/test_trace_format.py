@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lab.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.consensus.zab.messages import (
     REQUEST,
@@ -31,7 +32,6 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
 )
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_initial_message, encode_notification
-from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.zookeeper.persistence.snapshot import snapshot_stream
 from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
 from quorate.zookeeper.protocol.constants import Code, Event, Op

@@ -3,7 +3,7 @@
 A write is confirmed if it changed data, and a later ``WAIT`` on the same connection, outside ``MULTI`` and scripts,
 returned at least 1. ``quorate.sentinel.client`` sends writes in that way.
 
-The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, and decision 42 explains it.
+The protocol is PacificA, as in Kafka's ISR. lab/spec/InSyncSet.tla specifies it, and decision 42 explains it.
 
 * The sentinels agree on one value (``in_sync_set``): an epoch, the master, and the replicas that may acknowledge
   writes.

@@ -1,4 +1,4 @@
-"""The value that the sentinels of a strict master agree on (``agreed`` in spec/InSyncSet.tla)."""
+"""The value that the sentinels of a strict master agree on (``agreed`` in lab/spec/InSyncSet.tla)."""
 
 import json
 from collections.abc import Iterable

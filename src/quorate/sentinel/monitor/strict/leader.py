@@ -1,4 +1,4 @@
-"""The leader of a strict master. The names in parentheses are those of the actions in spec/InSyncSet.tla.
+"""The leader of a strict master. The names in parentheses are those of the actions in lab/spec/InSyncSet.tla.
 
 ``_step`` runs after each event. It compares the servers with the agreed value, and gives the next orders. The leader
 has one task at a time, and gives no order while the outcome of a commit is unknown. It saves nothing: the next leader

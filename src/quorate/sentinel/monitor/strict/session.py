@@ -1,4 +1,4 @@
-"""The leader's connection to one server (``ReadEpoch`` and ``Claim`` in spec/InSyncSet.tla).
+"""The leader's connection to one server (``ReadEpoch`` and ``Claim`` in lab/spec/InSyncSet.tla).
 
 A new connection identifies the server, checks its set-up and reads its epoch. The leader then claims the server. An
 order runs only on a claimed connection, and so before the claim of any later leader and before any restart.

@@ -1,4 +1,4 @@
-"""The choice of the next master (``Failover`` and ``Choose`` in spec/InSyncSet.tla).
+"""The choice of the next master (``Failover`` and ``Choose`` in lab/spec/InSyncSet.tla).
 
 Every acknowledged write is below the floor, or a replica of the set has acknowledged it. So the choice needs an upper
 bound for each of these replicas: its final position, or its ceiling. Any server whose data reaches the highest bound

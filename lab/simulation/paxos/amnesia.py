@@ -1,0 +1,131 @@
+"""The last phase of some runs: a quorum starts on empty or old volumes while one member with the real log is down.
+
+Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (docs/decisions/0045):
+
+- A quorum that needs an empty member beside others elects no leader.
+- A quorum that has made a second history stops when the intact member returns.
+- With the right volumes back, all members have the first history, and nothing of the second.
+"""
+
+import copy
+from functools import partial
+
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.engine.run import Run
+from lab.simulation.engine.scheduler import RandomStream
+from lab.simulation.paxos.world import CONFLICT, World
+from quorate.consensus.watermark import DELAY
+from quorate.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_command
+
+KINDS = ("empty", "old", "one empty")
+"""The volumes that the quorum gets. With ``one empty``, the others have old ones."""
+_GROUP = 1
+_KEPT, _LOST = b"first history", b"second history"
+_Image = list[dict[str, object]]
+
+
+class Amnesia:
+    """Runs the phase in a world without faults, whose members have converged."""
+
+    def __init__(self, run: Run[World]) -> None:
+        self._run = run
+        self._world = run.world
+        self._timeout: int = run.options["election_timeout"]
+
+    def execute(self, kind: str) -> None:
+        world = self._world
+        host = world.host(world.leader(_GROUP))
+        if host is None or len(memberships := {group.peer.acceptor.log.sids for group in host.groups.values()}) > 1:
+            return
+        (sids,) = memberships
+        intact, *others = RandomStream(world.seed, "amnesia").shuffled(sids)
+        quorum = host.groups[_GROUP].peer.settings.quorums(len(sids))[0]
+        if not 1 < quorum <= len(others):
+            return
+        world.probe(f"amnesia: {kind}")
+        old = {sid: self._image(sid) for sid in others}
+        self._write(_KEPT)
+        self._wait(3 * DELAY + self._timeout)
+        world.forgetful = True
+        self._stop_all()
+        current = {sid: self._image(sid) for sid in others}
+        for sid in others:
+            self._mount(sid, old[sid])
+        for sid in {"empty": others, "one empty": others[:1]}.get(kind, ()):
+            for files in self._files(sid):
+                files.wipe()
+        for sid in others[:quorum] if kind == "one empty" else others:
+            world.start(sid)
+        self._wait(20 * self._timeout)
+        if world.leader(_GROUP):
+            if kind == "one empty":
+                world.report_violation("amnesia: a quorum with an empty member elects a leader")
+            self._write(_LOST)
+            self._meet(intact)
+        self._stop_all()
+        for sid in others:
+            self._mount(sid, current[sid])
+        self._check_first_history(sids)
+
+    def _meet(self, intact: int) -> None:
+        """Start the intact member beside the second history."""
+        world = self._world
+        world.start(intact)
+        self._wait(10 * self._timeout)
+        if intact in world.first and CONFLICT not in world.probes:
+            world.report_violation(f"amnesia: a second history goes on although member {intact} has returned")
+
+    def _check_first_history(self, sids: tuple[int, ...]) -> None:
+        world = self._world
+        for sid in sids:
+            world.start(sid)
+        self._run.wait_until(
+            partial(world.converged, sids), 60 * self._timeout, self._timeout, lambda: "no recovery after the amnesia"
+        )
+        for sid in () if world.failure else sids:
+            if not self._has(sid, _KEPT) or self._has(sid, _LOST):
+                world.report_violation(f"amnesia: member {sid} lacks the first history, or has a part of the second")
+
+    def _has(self, sid: int, key: bytes) -> bool:
+        service = self._world.service(sid, _GROUP)
+        return service is not None and key in service.machine.store.current
+
+    def _write(self, key: bytes) -> None:
+        world = self._world
+        command = pack_command(COMMIT, commit_body([], [Write(PUT, key, b"")]))
+
+        def submit(sid: int) -> None:
+            service = world.service(sid, _GROUP)
+            if service is not None and service.leading:
+                service.submit(command, lambda result: None)
+
+        def is_written() -> bool:
+            leader = world.leader(_GROUP)
+            if not self._has(leader, key):
+                world.enter(leader, submit, leader)
+            return self._has(leader, key)
+
+        self._run.wait_until(is_written, 60 * self._timeout, self._timeout, lambda: f"{key!r} is not written")
+
+    def _wait(self, duration: int) -> None:
+        self._run.run_until(self._world.scheduler.now + duration)
+
+    def _stop_all(self) -> None:
+        """Kill all members, and then those that a service manager has restarted meanwhile."""
+        for _ in range(2):
+            for sid in list(self._world.incarnations):
+                self._world.kill(sid, powered=True)
+            self._wait(self._timeout + 1)
+
+    # ---- volumes
+
+    def _files(self, sid: int) -> list[VirtualFiles]:
+        volumes = self._world.disks[sid]
+        return [*volumes.files, volumes.watermark.files]
+
+    def _image(self, sid: int) -> _Image:
+        return copy.deepcopy([vars(files) for files in self._files(sid)])
+
+    def _mount(self, sid: int, image: _Image) -> None:
+        for files, state in zip(self._files(sid), image, strict=True):
+            vars(files).update(state)

@@ -1,0 +1,1 @@
+"""The TLA+ specifications, and the tools that check them with TLC."""

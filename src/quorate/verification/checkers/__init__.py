@@ -1,1 +1,0 @@
-"""Checkers that compare a history with a consistency model."""
