@@ -33,8 +33,9 @@ class TlcError(QuorateError):
 
 
 class TlcResult:
-    """The result of TLC. ``violated`` is the violated invariant or "", and ``counterexample`` has the printed
-    states.
+    """The result of TLC.
+
+    ``violated`` is the violated invariant or "", and ``counterexample`` has the printed states.
     """
 
     __slots__ = ("counterexample", "depth", "distinct", "generated", "violated")

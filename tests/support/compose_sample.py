@@ -50,7 +50,9 @@ def check(name: str, folder: Path) -> None:
             assert case["refused"] in broker.process.output().splitlines()[-1]
             return
         if "flaw" in case:
-            wait_until(lambda: "quorate.node.kafka: ready" in broker.process.output(), TIMEOUT_S, "the broker serves")
+            wait_until(
+                lambda: "quorate.node.kafka.process: ready" in broker.process.output(), TIMEOUT_S, "the broker serves"
+            )
             return
         if topics := {f"{topic}:{partitions}" for topic, partitions in case.get("topics", {}).items()}:
             wait_until(

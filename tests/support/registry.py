@@ -12,8 +12,8 @@ from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.net.backlog import Backlog
-from quorate.node.config import KvConfig, RegistryConfig
-from quorate.node.kv import StorePart
+from quorate.node.store.config import KvConfig, RegistryConfig
+from quorate.node.store.process import StorePart
 from quorate.registry.registry import Registry
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

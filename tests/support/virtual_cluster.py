@@ -21,7 +21,7 @@ from quorate.consul import config as configuration
 from quorate.consul.server.state import State
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.node.consul_agent.server import ServerPart
+from quorate.node.consul.server import ServerPart
 from quorate.runtime.disk.file_disk import SyncStatistics
 
 TOKEN = "4fbd9d59-2e6c-4b8e-9a55-0c7d5e1f2a3b"

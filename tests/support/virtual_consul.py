@@ -102,7 +102,7 @@ class VirtualConsul:
         self.world.enter(sid, self._serve, sid)
 
     def _serve(self, sid: int) -> None:
-        """Set up, inside the member's process, what ``node.kv`` adds to the Paxos host."""
+        """Set up, inside the member's process, what ``node.store.process`` adds to the Paxos host."""
         incarnation = self.world.incarnations[sid]
         host = incarnation.host
         assert host is not None

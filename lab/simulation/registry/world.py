@@ -71,7 +71,7 @@ class MemberProcess(store.HostIncarnation):
         return self.api.router(request)
 
     def start_server(self) -> None:
-        """Start the store member, and add what ``node.kv`` and ``node.registry`` add to it."""
+        """Start the store member, and add what ``node.store`` adds to it."""
         super().begin()
         world, env, sid = self.world, self.env, self.sid
         host, shard = self.host, world.service(sid, 1)

@@ -20,7 +20,7 @@ from lab.simulation.sentinel.state_disk import StateDisk
 from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from lab.simulation.sentinel.trace_format import resp_formatters
 from quorate.errors import StorageError
-from quorate.node.sentinel_state import StateFile
+from quorate.node.sentinel.state_file import StateFile
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.agreement.group import Agreement

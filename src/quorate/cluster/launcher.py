@@ -23,11 +23,11 @@ from quorate.runtime.process import syscalls
 
 _QUORATE = [sys.executable, "-m", "quorate"]
 _SERVERS = {
-    "zookeeper": ("node.zookeeper",),
-    "sentinel": ("node.sentinel",),
-    "serve": ("node.kv",),
+    "zookeeper": ("node.zookeeper.process",),
+    "sentinel": ("node.sentinel.process",),
+    "serve": ("node.store.process",),
     "kafka": (
-        "node.kafka",
+        "node.kafka.process",
         "kafka.config.broker_table",
         "kafka.config.topic_table",
         "kafka.metrics.endpoint",

@@ -1,7 +1,7 @@
 """The disk interface of storage code: ordered asynchronous writes, and reads.
 
-``runtime.disk.file_disk`` implements it with real files. ``lab.simulation`` implements it with a disk that tears writes,
-loses unsynced data and fails. Paths are relative to the disk's root directory and use ``/`` as the separator.
+``runtime.disk.file_disk`` implements it with real files. ``lab.simulation`` implements it with a disk that tears
+writes, loses unsynced data and fails. Paths are relative to the disk's root directory and use ``/`` as the separator.
 
 :meth:`Disk.submit` queues mutations, which are executed in the order of submission. ``done(None)`` is called on the
 event loop, in order, when all operations of a submission have been executed. A submission that contains a ``Sync`` is

@@ -9,5 +9,5 @@
 ``client``
     The Python clients, for asyncio and for blocking code.
 
-The configuration file is described in ``quorate.node.config``.
+The configuration file is described in ``quorate.node.store.config``.
 """

@@ -1,1 +1,1 @@
-"""The server processes. Each module wires a service's core to real disks and ports, according to its configuration."""
+"""The server processes. Each package wires a service's core to real disks and ports, as its configuration says."""

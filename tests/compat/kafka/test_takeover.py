@@ -25,7 +25,7 @@ from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
-from quorate.node.kafka_export_state import GUARD
+from quorate.node.kafka.export_state import GUARD
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -12,7 +12,7 @@ from tests.integration.kafka.test_deletion_safety import RECORDS, create, read, 
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
 
-from quorate.node.kafka_reserve import FILE
+from quorate.node.kafka.reserve import FILE
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a tmpfs needs root")
 

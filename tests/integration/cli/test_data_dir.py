@@ -14,7 +14,7 @@ from tests.support.processes import free_row
 
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.errors import UsageError
-from quorate.node import config as node_config
+from quorate.node.store import config as node_config
 from quorate.sentinel.config import file as sentinel_conf
 from quorate.zookeeper.config import environment
 

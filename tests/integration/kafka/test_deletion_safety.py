@@ -22,7 +22,7 @@ from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED
-from quorate.node import rejoin
+from quorate.node.maintenance import rejoin
 
 pytestmark = pytest.mark.slow
 

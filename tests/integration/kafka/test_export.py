@@ -19,8 +19,9 @@ from quorate.common.disk import Operation
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import UsageError
 from quorate.kafka.config import parser
-from quorate.node import kafka_export, rejoin
-from quorate.node.kafka_export_state import GUARD, require_no_export
+from quorate.node.kafka import export as kafka_export
+from quorate.node.kafka.export_state import GUARD, require_no_export
+from quorate.node.maintenance import rejoin
 from quorate.runtime.disk.file_disk import FileDisk
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus.paxos.host import REJOINED
-from quorate.node import rejoin
-from quorate.node.kafka_export_state import GUARD
+from quorate.node.kafka.export_state import GUARD
+from quorate.node.maintenance import rejoin
 
 
 class KilledError(Exception):

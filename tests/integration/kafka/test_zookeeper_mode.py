@@ -22,8 +22,8 @@ from tests.support.processes import (
     why_no_apache,
 )
 
-from quorate.node.kafka_rendezvous import Identity
-from quorate.node.kafka_zookeeper import IDENTITY
+from quorate.node.kafka.rendezvous import Identity
+from quorate.node.kafka.zookeeper_mode import IDENTITY
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ class Broker:
 
     def metadata(self, brokers: int = 1, topic: str = "") -> ClusterMetadata:
         """Wait until this broker serves, and lists so many brokers, and all replicas of the topic as in sync."""
-        self.wait_for_log("quorate.node.kafka: ready")
+        self.wait_for_log("quorate.node.kafka.process: ready")
         admin = AdminClient({**self.client, "log_level": 0})
         seen: list[ClusterMetadata] = []
 

@@ -18,7 +18,7 @@ from quorate.consul.config.model import TlsConfig
 from quorate.consul.config.sockaddr import Interface
 from quorate.errors import ConfigError
 from quorate.kv.protocol.commands import COMMAND_MAX, VALUE_MAX
-from quorate.node.consul_agent.log_output import RotatingFile
+from quorate.node.consul.log_output import RotatingFile
 
 LOOPBACK = Interface("lo", ip_interface("127.0.0.1/8"))
 DOCKER = Interface("docker0", ip_interface("172.17.0.1/16"))

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consul.config.model import AclConfig, AgentConfig, TlsConfig
-from quorate.node.consul_agent.server import unprotected_ports
+from quorate.node.consul.server import unprotected_ports
 
 ACLS = AclConfig(enabled=True)
 SERVER = AgentConfig("s1", server=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.node.sentinel_state import StateFile
+from quorate.node.sentinel.state_file import StateFile
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.worker import Worker
 from quorate.sentinel.config.file import ConfigFile

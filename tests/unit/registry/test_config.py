@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import ConfigError
-from quorate.node.config import load
+from quorate.node.store.config import load
 
 NODE = """
 [node]

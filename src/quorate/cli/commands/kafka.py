@@ -123,10 +123,10 @@ def _run_with_zookeeper(
         ignored.add(settings.connect, "the brokers choose the cluster id, so the configured one has no effect")
     draft = source.build(settings.kraft_settings(0, ()), ignored)
     _announce(arguments, draft, settings.broker_id)
-    from quorate.node import kafka_zookeeper
+    from quorate.node.kafka import zookeeper_mode
 
     try:
-        return kafka_zookeeper.run(settings, draft, configure)
+        return zookeeper_mode.run(settings, draft, configure)
     except ConfigError as error:
         raise draft.locate(error) from None
 
@@ -142,13 +142,13 @@ def run(arguments: argparse.Namespace) -> int:
     _announce(arguments, config, config.node_id)
     # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
-        from quorate.node.kafka_export import export
+        from quorate.node.kafka.export import export
 
         sys.stdout.write(f"{export(config)}\n")
         return 0
-    from quorate.node import kafka
+    from quorate.node.kafka import process
 
     try:
-        return kafka.run(config)
+        return process.run(config)
     except ConfigError as error:
         raise config.locate(error) from None

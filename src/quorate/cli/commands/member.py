@@ -117,7 +117,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _force(arguments: argparse.Namespace) -> None:
-    from quorate.node.forced_members import force
+    from quorate.node.maintenance.forced_members import force
     from quorate.zookeeper.config import environment, parser
 
     if arguments.config is None:

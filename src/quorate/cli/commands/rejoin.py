@@ -3,7 +3,7 @@
 import argparse
 
 from quorate.cli import output
-from quorate.node import rejoin
+from quorate.node.maintenance import rejoin
 
 _KAFKA_FILE = "SERVER.PROPERTIES"
 

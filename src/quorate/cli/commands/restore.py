@@ -8,7 +8,7 @@ import argparse
 from typing import Final
 
 from quorate.cli import output
-from quorate.node.restore import restore
+from quorate.node.maintenance.restore import restore
 
 _RESTORES: Final = 50
 """The maximum number of restores of one backup. Znode versions have only 31 bits."""

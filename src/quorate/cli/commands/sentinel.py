@@ -51,11 +51,11 @@ def run(arguments: argparse.Namespace) -> int:
     for warning in config.warnings:
         log.warning("%s", warning)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.node import sentinel
+    from quorate.node.sentinel import process
 
     with _PidFile(config):
         try:
-            return sentinel.run(file)
+            return process.run(file)
         except QuorateError as error:
             if not config.logfile or sys.stderr.isatty():
                 raise

@@ -3,7 +3,7 @@
 import argparse
 
 from quorate.cli import logs
-from quorate.node import config as node_config
+from quorate.node.store import config as node_config
 from quorate.runtime.disk.secret_files import serve_privately
 
 
@@ -17,6 +17,6 @@ def run(arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, config.sid)
     serve_privately(arguments.file)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.node import kv
+    from quorate.node.store import process
 
-    return kv.run(config.kv, config.registry, config.access, config.hosts)
+    return process.run(config.kv, config.registry, config.access, config.hosts)

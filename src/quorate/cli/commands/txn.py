@@ -248,9 +248,9 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, None)
     warn_of_passwords(config.file)
     # Imported late, so that usage errors are reported without loading the server.
-    from quorate.node import transactions
+    from quorate.node.transactions import process
 
-    return transactions.run(config, None if arguments.http is None else split_host_port(arguments.http))
+    return process.run(config, None if arguments.http is None else split_host_port(arguments.http))
 
 
 _ACTIONS = {"list": _list, "describe": _describe, "resolve": _resolve, "sweep": _sweep}

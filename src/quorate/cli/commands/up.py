@@ -127,14 +127,14 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     first = None if of_a_test else USUAL_BASE
     changes = folder.choose_ports(arguments.nodes, base, first, sizes=sizes, fixed=fixed)
     if options.settings:
-        from quorate.node.up_settings import check
+        from quorate.cli.up_settings import check
 
         for name in options.settings:
             check(SERVICES[name], folder.layout(name, 1, service_names))
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
     if {"kv", "zookeeper"} <= {*service_names} and len(folder.ports["kv"]) == 2:
-        from quorate.node.registry import TWO_MEMBERS
+        from quorate.node.store.registry import TWO_MEMBERS
 
         sys.stderr.write(f"warning: {TWO_MEMBERS}\n")
     folder.write(service_names)

@@ -36,6 +36,6 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.file is None:
         log.info("configured by %s; the data is in %s", config.file, config.data_dir)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.node import zookeeper
+    from quorate.node.zookeeper import process
 
-    return zookeeper.run(config)
+    return process.run(config)

@@ -15,5 +15,5 @@
 ``syncer``, ``token_cache``, ``cached_reads``
     anti-entropy, and the agent's copies of tokens and results.
 
-``quorate.node.consul_agent`` makes a process of them.
+``quorate.node.consul`` makes a process of them.
 """

@@ -2,5 +2,5 @@
 
 ``multiplexer`` carries all traffic between servers on one port. ``discovery`` finds the other servers and polls their
 status. ``membership`` forms or joins a cluster, and keeps the durable ``state``. ``autopilot`` changes the servers.
-``quorate.node.consul_agent.server`` connects them with the key-value store and the registry.
+``quorate.node.consul.server`` connects them with the key-value store and the registry.
 """

@@ -1,7 +1,7 @@
 """Translates the settings of a broker in ZooKeeper mode (Kafka 3 and older) into those of KRaft mode.
 
 Every such broker is a controller too. Its controller listener has a free port, and the host and the security settings
-of its inter-broker listener. The quorum knows it by a placeholder address, which ``node.kafka_zookeeper`` resolves
+of its inter-broker listener. The quorum knows it by a placeholder address, which ``node.kafka`` resolves
 through ZooKeeper (docs/decisions/0050).
 """
 

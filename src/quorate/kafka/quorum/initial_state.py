@@ -15,7 +15,7 @@ may be killed or started alone in each:
 *Conflict*
     It has applied metadata that does not continue its own copy (``kraft_import.conflict``). It stops, at every start.
 
-``node.kafka_export`` has the states of the way back, which ends in *waiting*.
+``node.kafka.export`` has the states of the way back, which ends in *waiting*.
 """
 
 from collections.abc import Callable, Mapping

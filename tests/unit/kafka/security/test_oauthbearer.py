@@ -15,7 +15,7 @@ from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.oauthbearer import ExpectedClaims, JwksValidator, TokenError, UnsecuredValidator
-from quorate.node.kafka import open_ports
+from quorate.node.kafka.process import open_ports
 
 NOW = 1_800_000_000
 MODULE = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required"

@@ -13,7 +13,7 @@ from tests.unit.zookeeper.config_text import read
 from quorate.common import properties
 from quorate.consensus.zab.configuration import Address, PeerType, ServerSpec
 from quorate.errors import ConfigError
-from quorate.node.zookeeper import open_ports
+from quorate.node.zookeeper.process import open_ports
 from quorate.security.tls_settings import StoreFile, TlsSettings
 from quorate.zookeeper.config import environment, parser, sasl, tls
 from quorate.zookeeper.config.member_config import MemberConfig

@@ -74,7 +74,7 @@ def _is_formatted(folder: str) -> bool:
 
 async def _format(config: ServerConfig, ignore_formatted: bool) -> None:
     from quorate.kafka.log_dir_checks import StorageDirectories
-    from quorate.node.kafka import lock
+    from quorate.node.kafka.process import lock
     from quorate.runtime.disk.file_disk import FileDisk
     from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 

@@ -19,10 +19,10 @@ from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
 from quorate.kafka.security.principals import ANONYMOUS
-from quorate.node import kafka_export_state
-from quorate.node import open_ports as exposure
-from quorate.node.kafka_reserve import DiskReserve
-from quorate.node.open_ports import OpenPort
+from quorate.node.kafka import export_state
+from quorate.node.kafka.reserve import DiskReserve
+from quorate.node.ports import open_ports as exposure
+from quorate.node.ports.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error
@@ -90,14 +90,14 @@ class KafkaProcess:
             self._lock_folders()
             self._check_addresses()
             if config.controller:
-                kafka_export_state.require_no_export(config.metadata_dir)
+                export_state.require_no_export(config.metadata_dir)
             self._reserves = [
                 DiskReserve(each) for each in config.log_dirs if config.broker and each not in self._unusable
             ]
             full = self._release_reserves()
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
             if config.controller:
-                self.node.metadata.listen(kafka_export_state.Guard(config.metadata_dir))
+                self.node.metadata.listen(export_state.Guard(config.metadata_dir))
             self._created.clear()
             if env.request_rules is not None:
                 from quorate.cluster.faults.kafka import parse
@@ -320,7 +320,7 @@ def _transports(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
     if protocols.isdisjoint(("SSL", "SASL_SSL")):
         return Transports(env)
     # Imported on demand, to keep start-up fast.
-    from quorate.node.kafka_tls import TlsTransports
+    from quorate.node.kafka.tls import TlsTransports
 
     return TlsTransports(env, config)
 

@@ -1,4 +1,4 @@
-"""The files that show how far an export has come, and keep the wrong program from starting (``kafka_export``).
+"""The files that show how far an export has come, and keep the wrong program from starting (``export``).
 
 Apache Kafka knows nothing of Quorate's metadata log. It would start on its own old metadata, or on none, and set the
 newer topics aside. But it stops at a ``.log`` file in ``__cluster_metadata-0`` whose name is not an offset, and prints
@@ -12,7 +12,7 @@ import re
 from quorate.errors import UsageError
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.quorum import kraft_import
-from quorate.node import kafka_export_offers
+from quorate.node.kafka import export_offers
 from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ def require_no_export(root: str) -> None:
     unfinished = "the export to Apache Kafka is not finished: run quorate kafka --export again"
     if staged(root) is not None:
         raise UsageError(f"{root}/{kraft_import.FOLDER}: {unfinished}. Either program can start afterwards")
-    if os.path.isdir(offers := f"{root}/{kafka_export_offers.FOLDER}"):
+    if os.path.isdir(offers := f"{root}/{export_offers.FOLDER}"):
         raise UsageError(
             f"{offers}: {unfinished}. Either program can start afterwards. To cancel the export instead, remove this"
             " folder on every controller, but only if all of them still have it"

@@ -1,6 +1,6 @@
 """TLS for the ports of a node, from the ``[tls]`` table of node.toml."""
 
-from quorate.node.config import TlsConfig
+from quorate.node.store.config import TlsConfig
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.builder import ContextBuilder
 from quorate.security.tls_settings import (

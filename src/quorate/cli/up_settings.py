@@ -61,7 +61,7 @@ def _sentinel(path: str) -> None:
 
 
 def _kv(path: str) -> None:
-    from quorate.node.config import load
+    from quorate.node.store.config import load
 
     load(path)
 

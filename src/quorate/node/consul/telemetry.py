@@ -14,7 +14,7 @@ from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Request, Response, StreamingResponse
-from quorate.node.consul_agent.log_output import format_line
+from quorate.node.consul.log_output import format_line
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.usage import host_memory, usage

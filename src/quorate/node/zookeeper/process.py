@@ -20,8 +20,8 @@ from quorate.errors import UnavailableError, UsageError
 from quorate.net.http.message import OversizeHandler, Router
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
-from quorate.node import open_ports as exposure
-from quorate.node.open_ports import OpenPort
+from quorate.node.ports import open_ports as exposure
+from quorate.node.ports.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk

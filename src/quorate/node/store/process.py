@@ -25,12 +25,12 @@ from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, Router, not_found
 from quorate.net.http.server import HttpServer
-from quorate.node import open_ports as exposure
-from quorate.node.config import KvConfig, RegistryConfig
-from quorate.node.http_server import create_http_server, default_policy_header
-from quorate.node.open_ports import OpenPort
-from quorate.node.registry import TWO_MEMBERS, RegistryPart, open_http
-from quorate.node.tls import NodeTls
+from quorate.node.ports import open_ports as exposure
+from quorate.node.ports.http_server import create_http_server, default_policy_header
+from quorate.node.ports.open_ports import OpenPort
+from quorate.node.store.config import KvConfig, RegistryConfig
+from quorate.node.store.registry import TWO_MEMBERS, RegistryPart, open_http
+from quorate.node.store.tls import NodeTls
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk

@@ -34,15 +34,15 @@ from quorate.consul.server.state import Contact, State, Status, Voter
 from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
-from quorate.node import open_ports
-from quorate.node.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
-from quorate.node.consul_agent.recovery import RAFT, Recovery
-from quorate.node.consul_agent.telemetry import Gauge
-from quorate.node.consul_agent.tls import AgentTls
-from quorate.node.http_server import create_http_server
-from quorate.node.kv import StorePart
-from quorate.node.open_ports import OpenPort
-from quorate.node.registry import RegistryPart
+from quorate.node.consul.recovery import RAFT, Recovery
+from quorate.node.consul.telemetry import Gauge
+from quorate.node.consul.tls import AgentTls
+from quorate.node.ports import open_ports
+from quorate.node.ports.http_server import create_http_server
+from quorate.node.ports.open_ports import OpenPort
+from quorate.node.store.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
+from quorate.node.store.process import StorePart
+from quorate.node.store.registry import RegistryPart
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

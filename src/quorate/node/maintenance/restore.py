@@ -18,9 +18,9 @@ from quorate.errors import StorageError, UsageError
 from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
-from quorate.node import config as nodeconfig
-from quorate.node.backup import opened, sync, write
-from quorate.node.config import KvConfig
+from quorate.node.maintenance.backup import opened, sync, write
+from quorate.node.store import config as nodeconfig
+from quorate.node.store.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from quorate.common.address import is_loopback
 from quorate.common.environment import Listener
 from quorate.errors import StorageError, UsageError
-from quorate.node import open_ports as exposure
-from quorate.node.open_ports import OpenPort
-from quorate.node.redis_tls import RedisTls
-from quorate.node.sentinel_state import StateFile
+from quorate.node.ports import open_ports as exposure
+from quorate.node.ports.open_ports import OpenPort
+from quorate.node.sentinel.state_file import StateFile
+from quorate.node.sentinel.tls import RedisTls
 from quorate.runtime import loop
 from quorate.runtime.disk.atomic_write import replace
 from quorate.runtime.net import resolver

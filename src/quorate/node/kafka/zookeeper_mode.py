@@ -17,8 +17,8 @@ from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings, placeholder
 from quorate.kafka.log.file_names import TEMPORARY, parse_folder
 from quorate.kafka.log.meta_properties import PROPERTIES
 from quorate.kafka.quorum.member import ControllerMember
-from quorate.node import kafka
-from quorate.node.kafka_rendezvous import Identity, Rendezvous
+from quorate.node.kafka.process import KafkaProcess, lock, serve
+from quorate.node.kafka.rendezvous import Identity, Rendezvous
 from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
@@ -46,7 +46,7 @@ def run(settings: ZooKeeperSettings, draft: ServerConfig, configure: Configure) 
     """
     identity = _stored_identity(settings, draft)
     errors: list[Exception] = []
-    status = kafka.serve(lambda env: _Process(env, settings, draft, configure, identity, errors.append).stop)
+    status = serve(lambda env: _Process(env, settings, draft, configure, identity, errors.append).stop)
     if errors:
         raise errors[0]
     return status
@@ -67,7 +67,7 @@ class _Process:
         self._env = env
         self._failed = failed
         self._rendezvous = Rendezvous(settings, ",".join(_endpoints(draft)))
-        self._kafka: kafka.KafkaProcess | None = None
+        self._kafka: KafkaProcess | None = None
         self._serves = False
         self._task = env.loop.create_task(self._run(settings, draft.metadata_dir, configure, identity))
 
@@ -87,7 +87,7 @@ class _Process:
                 *(identity.node_id, cluster.format(identity.cluster_id), settings.connect.value),
             )
             controllers = partial(_QuorumEnvironment, config, self._rendezvous.addresses)
-            self._kafka = kafka.KafkaProcess(self._env, config, controllers, self._ready)
+            self._kafka = KafkaProcess(self._env, config, controllers, self._ready)
             await self._rendezvous.keep_published(identity, partial(self._describe, self._kafka, config))
         except Exception as error:
             self._failed(error)
@@ -95,12 +95,12 @@ class _Process:
 
     async def _enter(self, folder: str) -> Identity:
         # The lock also shows that the directory is writable, before ZooKeeper lists this broker.
-        lock = kafka.lock(folder)
+        held = lock(folder)
         try:
             identity = await self._rendezvous.find_cluster()
             _store(folder, identity)
         finally:
-            os.close(lock)
+            os.close(held)
         return identity
 
     def _ready(self) -> None:
@@ -108,7 +108,7 @@ class _Process:
         self._rendezvous.changed.set()
 
     def _describe(
-        self, process: kafka.KafkaProcess, config: ServerConfig, local_host: str
+        self, process: KafkaProcess, config: ServerConfig, local_host: str
     ) -> tuple[str, list[int], Mapping[str, Any] | None]:
         """See ``describe`` of ``Rendezvous.keep_published``."""
         member, listener = process.node.metadata, config.controller_listeners[0]

@@ -10,8 +10,8 @@ from functools import partial
 from quorate.common.disk import Done
 from quorate.consensus.zab.configuration import Configuration
 from quorate.errors import StorageError, UsageError
-from quorate.node.restore import first_running
-from quorate.node.zookeeper import open_dynamic_files
+from quorate.node.maintenance.restore import first_running
+from quorate.node.zookeeper.process import open_dynamic_files
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
 from quorate.zookeeper.config.member_config import MemberConfig

@@ -23,9 +23,9 @@ from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.server import HttpServer
-from quorate.node.config import RegistryConfig, TlsConfig
-from quorate.node.dns_listener import DnsListener
-from quorate.node.open_ports import OpenPort
+from quorate.node.ports.dns_listener import DnsListener
+from quorate.node.ports.open_ports import OpenPort
+from quorate.node.store.config import RegistryConfig, TlsConfig
 from quorate.registry.registry import Registry
 from quorate.registry.state.members import Reachable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -38,10 +38,10 @@ from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.initial_state import is_imported
 from quorate.kafka.quorum.member import FOLDER
 from quorate.kafka.quorum.voters import GROUP
-from quorate.node import kafka_export_offers
-from quorate.node.kafka import lock
-from quorate.node.kafka_export_offers import Offer, checksum, choose
-from quorate.node.kafka_export_state import GUARD, staged, staged_name
+from quorate.node.kafka import export_offers
+from quorate.node.kafka.export_offers import Offer, checksum, choose
+from quorate.node.kafka.export_state import GUARD, staged, staged_name
+from quorate.node.kafka.process import lock
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import switch_to_owner
 
@@ -130,7 +130,7 @@ def _agree(
 
     Raises UsageError or StorageError.
     """
-    folder, cluster_id = kafka_export_offers.FOLDER, image.cluster_id
+    folder, cluster_id = export_offers.FOLDER, image.cluster_id
     data = b"".join(snapshot(image))
     kraft_epoch = max(image.kraft_epoch, quorum_epoch)
     own = Offer(epoch, image.offset + 1, config.node_id, kraft_epoch, checksum(cluster_id, data))

@@ -19,7 +19,7 @@ from quorate.errors import QuorateError
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
-from quorate.node import open_ports
+from quorate.node.ports import open_ports
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.aio import Coordinator

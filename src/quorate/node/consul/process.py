@@ -23,21 +23,21 @@ from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.node import open_ports
-from quorate.node.consul_agent import keyring, unix_sockets
-from quorate.node.consul_agent.data_dir import DataDir
-from quorate.node.consul_agent.pid_file import pid_file
-from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
-from quorate.node.consul_agent.tls import AgentTls
-from quorate.node.consul_agent.watch_handlers import WatchHandlers
-from quorate.node.dns_listener import DnsListener
-from quorate.node.http_server import create_http_server, default_policy_header
+from quorate.node.consul import keyring, unix_sockets
+from quorate.node.consul.data_dir import DataDir
+from quorate.node.consul.pid_file import pid_file
+from quorate.node.consul.telemetry import Gauge, LogMonitor, Telemetry
+from quorate.node.consul.tls import AgentTls
+from quorate.node.consul.watch_handlers import WatchHandlers
+from quorate.node.ports import open_ports
+from quorate.node.ports.dns_listener import DnsListener
+from quorate.node.ports.http_server import create_http_server, default_policy_header
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
 if TYPE_CHECKING:
-    from quorate.node.consul_agent.server import ServerPart
+    from quorate.node.consul.server import ServerPart
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class AgentProcess:
                 for address in addresses:
                     ports.callback(secured.listen(*address, self._accept).close)
             if config.server:
-                from quorate.node.consul_agent import server
+                from quorate.node.consul import server
 
                 server.check_config(config)
             elif not (config.internal_tls.verify_outgoing or config.internal_tls.verify_incoming):

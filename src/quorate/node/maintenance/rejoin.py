@@ -20,10 +20,10 @@ from quorate.kafka.metadata.position import unpack_position_file
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
 from quorate.kafka.quorum.voters import GROUP
-from quorate.node import config as nodeconfig
-from quorate.node.backup import sync
-from quorate.node.kafka import lock
-from quorate.node.kafka_export_state import GUARD, require_no_export
+from quorate.node.kafka.export_state import GUARD, require_no_export
+from quorate.node.kafka.process import lock
+from quorate.node.maintenance.backup import sync
+from quorate.node.store import config as nodeconfig
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, switch_to_owner
 from quorate.zookeeper.config import environment as zoocfg

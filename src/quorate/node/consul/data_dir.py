@@ -7,7 +7,7 @@ from quorate.consul.agent.journal import FOLDER, Journal
 from quorate.consul.agent.takeover import read_consul_data
 from quorate.consul.config.model import AgentConfig
 from quorate.errors import CorruptionError, StorageError, UsageError
-from quorate.node.consul_agent import keyring
+from quorate.node.consul import keyring
 from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

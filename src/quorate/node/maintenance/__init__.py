@@ -1,0 +1,1 @@
+"""Operations on data directories: backup, restore, rejoin and a forced member list."""

@@ -1,0 +1,1 @@
+"""The process of ``quorate serve``: a member of the key-value store."""
