@@ -83,7 +83,7 @@ deps-mutation: $(VENV)/mutation.stamp
 
 .PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation
 deps-test deps-compile deps-compat deps-faults deps-mutation: $(VENV)/test.stamp
-	@scripts/test-deps $(@:deps-%=%)
+	@scripts/deps/install $(@:deps-%=%)
 
 test-unit:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
@@ -158,21 +158,21 @@ wheel: $(VENV)/runtime.stamp
 
 bench-deps: deps-compat bytecode
 	$(PIP) -r requirements/bench.txt
-	scripts/debezium
+	scripts/deps/debezium
 	$(BIN)/python -m benchmarks.programs
 
 bench: bench-deps compile
 	$(BIN)/python -m benchmarks $(ARGS)
 
-$(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compile) pyproject.toml setup.py scripts/valkey
+$(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compile) pyproject.toml setup.py scripts/deps/valkey
 	@echo "Installing Quorate and its dependencies into $(VENV)"
-	@scripts/venv $(VENV)
+	@scripts/deps/venv $(VENV)
 	@$(PIP) -r requirements/build.txt
 	@$(PIP) -r requirements/runtime.txt
 	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "google-re2 has no wheel for this system, so servers refuse regular expressions"
 	@$(PIP) --only-binary :all: --no-compile -r requirements/compile.txt || echo "mypyc has no wheel for this system"
 	@QUORATE_BUILD=interpreted $(PIP) --no-deps --no-build-isolation --editable .
-	@scripts/valkey $(VENV) --unless-there
+	@scripts/deps/valkey $(VENV) --unless-there
 	@touch $@
 
 # Python compiles the few modules of these packages that the tests import.

@@ -1,7 +1,7 @@
 """Generate the message tables in src/quorate/kafka/protocol/schemas from the JSON schemas in Kafka's jars.
 
-For a new Kafka version, download the jars with scripts/kafka and run ``python scripts/kafka_schemas.py``. Add each new
-message to ``AREAS``; messages that are not listed there are skipped.
+For a new Kafka version, download the jars with scripts/deps/kafka and run ``python scripts/kafka_schemas.py``. Add each
+new message to ``AREAS``; messages that are not listed there are skipped.
 """
 
 import json

@@ -21,7 +21,7 @@ jobs:
       image: debian:12
       options: --privileged --init
     steps:
-      - name: Install the tools that scripts/test-deps expects
+      - name: Install the tools that scripts/deps/install expects
         run: |
           apt-get update
           apt-get install --yes bzip2 ca-certificates curl default-jdk-headless gcc git make maven python3-dev \

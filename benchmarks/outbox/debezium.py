@@ -44,7 +44,7 @@ class Connect:
 
     def __init__(self, folder: Path, bootstrap: str, postgres: Postgres, worker_settings: Mapping[str, str]) -> None:
         folder.mkdir()
-        script = subprocess.run([ROOT / "scripts" / "debezium"], stdout=subprocess.PIPE, text=True, check=True)
+        script = subprocess.run([ROOT / "scripts/deps/debezium"], stdout=subprocess.PIPE, text=True, check=True)
         plugins = script.stdout.strip()
         self.version = plugins.rpartition("debezium-")[2]
         self._postgres = postgres

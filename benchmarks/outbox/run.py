@@ -4,7 +4,7 @@ All modes use the same PostgreSQL server, Apache Kafka broker and read_committed
 the run searches for Debezium's fastest settings. Then each round gives every mode a turn, in random order. The run
 fails unless rows and events match one to one.
 
-The first run downloads Debezium (scripts/debezium). ``--write`` updates docs/benchmarks/transactions.md.
+The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/benchmarks/transactions.md.
 """
 
 import argparse

@@ -3,7 +3,7 @@
     with Postgres(tmp_path / "postgres") as server:
         psycopg.connect(server.conninfo)
 
-PostgreSQL and MariaDB are the system's, or else those that scripts/test-deps has put into ``.deps/databases``. Under
+PostgreSQL and MariaDB are the system's, or else those that scripts/deps/install has put into ``.deps/databases``. Under
 root, they run as a separate account.
 
 ``QUORATE_TEST_DATABASES`` runs the transaction tests on other servers than Debian's. It lists folders of

@@ -1,4 +1,4 @@
-"""Runs a real Spring Cloud Eureka server, built by scripts/eureka: standalone, with uncached reads and prompt
+"""Runs a real Spring Cloud Eureka server, built by scripts/deps/eureka: standalone, with uncached reads and prompt
 expiry.
 """
 
@@ -29,7 +29,7 @@ def why_no_eureka() -> str:
     return (
         ""
         if (FOLDER / "classes" / "quorate" / "Server.class").exists()
-        else "no Eureka server: scripts/eureka makes one"
+        else "no Eureka server: scripts/deps/eureka makes one"
     )
 
 

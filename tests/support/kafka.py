@@ -1,4 +1,4 @@
-"""Kafka clusters on free ports, for tests and benchmarks: Apache Kafka 4.4.0 (scripts/kafka) or Quorate.
+"""Kafka clusters on free ports, for tests and benchmarks: Apache Kafka 4.4.0 (scripts/deps/kafka) or Quorate.
 
     with Cluster(OURS, tmp_path, size=3) as cluster:
         Producer({"bootstrap.servers": cluster.bootstrap})
@@ -33,7 +33,7 @@ def why_no_apache() -> str:
     """Return the reason why Apache Kafka and its tools cannot run here, or an empty string."""
     if shutil.which("javac") is None:
         return "no Java compiler is installed"
-    return "" if LIBRARY.exists() else "no Apache Kafka: scripts/kafka fetches it"
+    return "" if LIBRARY.exists() else "no Apache Kafka: scripts/deps/kafka fetches it"
 
 
 @cache

@@ -1,4 +1,4 @@
-"""Kafka Streams, Kafka Connect and old Kafka clients, which scripts/kafka-apps installs."""
+"""Kafka Streams, Kafka Connect and old Kafka clients, which scripts/deps/kafka-apps installs."""
 
 import subprocess
 from pathlib import Path
@@ -15,7 +15,7 @@ def require_apps() -> None:
     if reason := why_no_apache():
         pytest.skip(reason)
     if not APPS.exists():
-        pytest.skip("no Kafka Streams, Connect or old clients: scripts/kafka-apps fetches them")
+        pytest.skip("no Kafka Streams, Connect or old clients: scripts/deps/kafka-apps fetches them")
 
 
 def compile_java(source: Path, classpath: str, folder: Path) -> Path:

@@ -21,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = str(Path(quorate.__file__).parents[1])
 """The directory of the imported package, so that servers run the same code as the tests."""
 APACHE_VERSION = "3.10.0"
-"""The version of Apache ZooKeeper that scripts/zookeeper downloads, and that tests and benchmarks compare with."""
+"""The version of Apache ZooKeeper that scripts/deps/zookeeper downloads, and that tests and benchmarks compare with."""
 APACHE_LIBRARY = ROOT / ".deps" / f"zookeeper-{APACHE_VERSION}"
 DEBIAN_LIBRARY = Path("/usr/share/java")
 """The directory with Debian's Apache ZooKeeper 3.8, which the tests of mixed ensembles also run."""

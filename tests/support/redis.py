@@ -5,10 +5,10 @@
         old.kill()
         fleet.switched(old)  # every sentinel reports another master
 
-``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``REDIS_8`` is Redis 8.8 (scripts/test-deps), ``VALKEY`` is
-Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate, which has no data server. ``STRICT`` is Quorate in strict mode,
-with servers that are set up for it. ``Fleet(servers=...)`` chooses the data servers. The processes use free ports, are
-awaited by polling a condition, and are killed by PID.
+``REDIS`` is Debian's Redis 7.0.15 (scripts/deps/redis), ``REDIS_8`` is Redis 8.8 (scripts/deps/install), ``VALKEY`` is
+Valkey 9.1 (scripts/deps/valkey), and ``OURS`` is Quorate, which has no data server. ``STRICT`` is Quorate in strict
+mode, with servers that are set up for it. ``Fleet(servers=...)`` chooses the data servers. The processes use free
+ports, are awaited by polling a condition, and are killed by PID.
 """
 
 import contextlib
@@ -64,7 +64,7 @@ def why_no(kind: str) -> str:
     if kind == REDIS_8 and not REDIS_8_SERVER.exists():
         return "Redis 8 is not installed"
     if kind == VALKEY and not valkey_program():
-        return "Valkey is not installed (scripts/valkey)"
+        return "Valkey is not installed (scripts/deps/valkey)"
     return ""
 
 

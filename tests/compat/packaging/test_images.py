@@ -1,4 +1,4 @@
-"""The Containerfile's images, built and run by buildah on the base that ``scripts/base-image`` makes. Requires root.
+"""The Containerfile's images, built and run by buildah on the base from ``scripts/deps/base-image``. Requires root.
 
 buildah isolates with chroot and stores with vfs, which need nothing of the kernel but namespaces. Each server runs in a
 network namespace, so that it can use its standard ports.

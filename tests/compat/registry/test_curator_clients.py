@@ -16,7 +16,7 @@ DUBBO = ROOT / ".deps" / "dubbo"
 PROGRAMS = Path(__file__).parent / "curator"
 TIMEOUT = 30
 
-pytestmark = pytest.mark.skipif(not LIBRARY.exists(), reason="no Curator: scripts/curator fetches it")
+pytestmark = pytest.mark.skipif(not LIBRARY.exists(), reason="no Curator: scripts/deps/curator fetches it")
 
 
 class Curator:
@@ -109,7 +109,7 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
             curator.close()
 
 
-@pytest.mark.skipif(not DUBBO.exists(), reason="no Dubbo: scripts/dubbo fetches it")
+@pytest.mark.skipif(not DUBBO.exists(), reason="no Dubbo: scripts/deps/dubbo fetches it")
 def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: Path) -> None:
     with bridged(OURS, tmp_path) as (ensemble, node):
         dubbo = Curator(ensemble, "dubbo")

@@ -154,7 +154,7 @@ def of_both(requests: Callable[[int], Transcript], recording: Recording, folder:
 
     def original() -> Transcript:
         if not REDIS.exists():
-            pytest.skip("needs Redis: run scripts/redis")
+            pytest.skip("needs Redis: run scripts/deps/redis")
         with running([str(REDIS)], folder / "original") as port:
             return requests(port)
 

@@ -1,8 +1,8 @@
 """The Sentinel tests of Redis 7.0.15, with Quorate in place of redis-sentinel.
 
-The tests are written in Tcl and come with the Redis source, which scripts/redis unpacks. They start five sentinels and
-five servers on fixed ports, so they run in their own network namespace where possible. redis-sentinel passes all 152
-assertions, and QUORATE_TEST_SENTINEL=redis runs it.
+The tests are written in Tcl and come with the Redis source, which scripts/deps/redis unpacks. They start five sentinels
+and five servers on fixed ports, so they run in their own network namespace where possible. redis-sentinel passes all
+152 assertions, and QUORATE_TEST_SENTINEL=redis runs it.
 
 ``python -m tests.compat.sentinel.test_redis_suite KIND [UNIT…]`` prints the suite's output and keeps its logs. With
 ``--source DIR``, it runs the suite in that source tree of Redis 8 or Valkey 9, without the tests in ``DIFFERENT``. No

@@ -26,7 +26,7 @@ def ensemble(tmp_path: Path) -> Iterator[DynamicEnsemble]:
         yield ensemble
 
 
-@pytest.mark.skipif(not KAZOO.exists(), reason="no source of kazoo: scripts/sdist unpacks it")
+@pytest.mark.skipif(not KAZOO.exists(), reason="no source of kazoo: scripts/deps/sdist unpacks it")
 def test_kazoo_reconfig_suite(ensemble: DynamicEnsemble) -> None:
     environment = {
         **os.environ,
@@ -41,7 +41,7 @@ def test_kazoo_reconfig_suite(ensemble: DynamicEnsemble) -> None:
     assert " 3 passed" in run.stdout
 
 
-@pytest.mark.skipif(not CURATOR.exists(), reason="no Curator: scripts/curator fetches it")
+@pytest.mark.skipif(not CURATOR.exists(), reason="no Curator: scripts/deps/curator fetches it")
 def test_curator_follows_the_ensemble_to_members_that_it_was_never_given(ensemble: DynamicEnsemble) -> None:
     old, new = ensemble.members[:2], ensemble.members[2:]
     java = ["java", "-Xmx128m", *QUICK_JAVA, "-cp", f"{CURATOR}/*", str(TRACKER), old[0].address, SUPER_USER.decode()]

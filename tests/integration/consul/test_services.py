@@ -62,7 +62,7 @@ def test_change_wakes_a_blocking_query_on_another_member(members: list[consul.Co
 
 
 @pytest.mark.compat
-@pytest.mark.skipif(not PYTHON_CONSUL.exists(), reason="no python-consul: scripts/python-consul fetches it")
+@pytest.mark.skipif(not PYTHON_CONSUL.exists(), reason="no python-consul: scripts/deps/python-consul fetches it")
 def test_python_consul(nodes: RegistryNodes) -> None:
     program = Path(__file__).with_name("python_consul.py")
     environment = {**os.environ, "PYTHONPATH": str(PYTHON_CONSUL)}

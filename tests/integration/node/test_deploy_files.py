@@ -68,7 +68,7 @@ def test_alerts_fire_when_they_should() -> None:
     own = ROOT / ".deps/prometheus/promtool"
     promtool = str(own) if Path(own).exists() else shutil.which("promtool")
     if promtool is None:
-        pytest.skip("there is no promtool (scripts/promtool)")
+        pytest.skip("there is no promtool (scripts/deps/promtool)")
     for command in (["check", "rules", "alerts.yml"], ["test", "rules", "alerts-test.yml"]):
         done = subprocess.run([promtool, *command], cwd=RULES, capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, done.stdout + done.stderr
