@@ -251,7 +251,7 @@ def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions:
     database = ledgers.database
     postgres = isinstance(database, ReplicatedPostgres)
     if postgres:
-        database.query("grant create on schema public to app; alter role app set client_min_messages = error")
+        database.query("create schema quorate authorization app; alter role app set client_min_messages = error")
     log, stable = ledgers.participants()
     with (
         Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as outside,
@@ -352,7 +352,7 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
         if (when, point) == ("before", "failing: read, durably") and database.server is primary:
             database.fail_over()
 
-    database.query("grant create on schema public to app")
+    database.query("create schema quorate authorization app")
     with PgBouncer(tmp_path / "pgbouncer", database, "transaction") as pooler:
         log, stable = Postgres("failing", pooler.conninfo, prepare_threshold=None), ledgers.participants()[1]
         with (
