@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from lab.checkers.history import History, Operation
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.run import Run
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace import Event
 from lab.simulation.engine.trace_format import SEPARATOR
 from lab.simulation.protocols import load
@@ -23,6 +23,7 @@ from lab.simulation.zookeeper import options as zab_options
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 IMAGES: Final = Path(__file__).parent.parent / "docs/images"
 SEEDS: Final = range(1, 11)

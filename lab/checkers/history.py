@@ -29,6 +29,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, Literal, TextIO
 
+from quorate.common.time_units import SECOND
+
 Completion = Literal["ok", "fail", "unknown"]
 
 NEVER: Final = 1 << 62
@@ -37,8 +39,6 @@ NEVER: Final = 1 << 62
 FORMAT: Final = 1
 HEADER: Final = "quorate-history"
 """The key in a file's first line whose value is the format version."""
-
-_SECOND = 1_000_000_000
 
 
 class Operation:
@@ -179,7 +179,7 @@ class History:
                     raise TimeoutError(f"no operation succeeded for {seconds:g} s")
                 self._guard.wait(left)
             first = min(op.ended for op in self.operations if op.outcome == "ok" and op.invoked > moment)
-        return (first - moment) / _SECOND
+        return (first - moment) / SECOND
 
     def acknowledged(self) -> int:
         """Return the number of successful operations."""

@@ -21,11 +21,11 @@ from lab.simulation.engine.guarded import GuardedSimulation
 from lab.simulation.engine.result import Result, Simulation
 from quorate.cli import interrupts, output
 from quorate.cli.duration import seconds
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 SEEDS_DEFAULT: Final = "1..1000"
-_SECOND: Final = 1_000_000_000
 _RANGE: Final = re.compile(r"(\d{1,15})(?:\.\.(\d{1,15}))?", re.ASCII)
 _RANDOM: Final = re.compile(r"random(?::([1-9]\d{0,8}))?", re.ASCII)
 _RANDOM_SEED_COUNT: Final = 1000
@@ -176,8 +176,8 @@ def _say(arguments: argparse.Namespace, text: str, **fields: object) -> None:
 
 
 def _summarise(arguments: argparse.Namespace, totals: Totals, elapsed: float, workers: int) -> None:
-    cpu = max(totals.cpu / _SECOND, 1e-9)
-    virtual = totals.virtual / _SECOND
+    cpu = max(totals.cpu / SECOND, 1e-9)
+    virtual = totals.virtual / SECOND
     lines = [
         f"{totals.seeds:,} seeds, {totals.failures:,} failed, in {elapsed:.1f} s with {_count(workers, 'worker')}",
         f"{totals.events:,} events, {totals.events / cpu:,.0f} per second and core;"
@@ -185,9 +185,7 @@ def _summarise(arguments: argparse.Namespace, totals: Totals, elapsed: float, wo
         f"{totals.operations:,} operations, {totals.commits:,} commits",
     ]
     if totals.recovery:
-        lines.append(
-            f"longest recovery {totals.recovery / _SECOND:.1f} virtual seconds, seed {totals.slowest_recovery}"
-        )
+        lines.append(f"longest recovery {totals.recovery / SECOND:.1f} virtual seconds, seed {totals.slowest_recovery}")
     counts = _counts(totals, "seed", "failure", "event", "operation", "commit")
     _say(arguments, "\n".join(lines), **counts, seconds=elapsed)
 
@@ -291,7 +289,7 @@ def _shrink(
 def _print_run(arguments: argparse.Namespace, result: Result) -> None:
     text = f"seed {result.seed} failed: {result.failure}\n" if result.failure else ""
     text += (
-        f"seed {result.seed}: {result.events:,} events in {result.virtual / _SECOND:.3f} virtual seconds,"
+        f"seed {result.seed}: {result.events:,} events in {result.virtual / SECOND:.3f} virtual seconds,"
         f" {result.operations:,} operations, {result.commits:,} commits, digest {result.digest:08x}"
     )
     counts = _counts(result, "event", "operation", "commit")

@@ -3,10 +3,10 @@
 import pytest
 from tests.support.soaking import FIXED_SEED
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.engine.trace import DELIVER, SEND
 from lab.simulation.engine.trace_format import SEPARATOR
 from lab.simulation.protocols import PROTOCOLS, load
+from quorate.common.time_units import SECOND
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -4,7 +4,8 @@ import heapq
 from collections.abc import Callable
 from random import Random
 
-from quorate.common.environment import MILLISECOND, Handler, Listener
+from quorate.common.environment import Handler, Listener
+from quorate.common.time_units import MILLISECOND
 
 
 class ManualTimer:

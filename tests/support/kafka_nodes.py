@@ -10,10 +10,11 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import Network, NetworkConditions
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.disk import LogDisk
 from quorate.common.environment import Connection
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request

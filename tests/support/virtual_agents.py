@@ -14,11 +14,12 @@ from tests.support.virtual_consul import OPTIONS, Exchange
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import Machine
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.options import complete
 from lab.simulation.paxos.world import World
 from lab.simulation.zookeeper.member import CLIENT_PORT, member_config
 from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos import host as paxos
 from quorate.consensus.paxos.host import HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember

@@ -13,10 +13,11 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import Network, NetworkConditions
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.disk import Sync, Write
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul import config as configuration
 from quorate.consul.server.state import State
 from quorate.net.backlog import Backlog

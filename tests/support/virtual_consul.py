@@ -6,10 +6,10 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import parse_qsl
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.paxos.options import complete
 from lab.simulation.paxos.world import World
 from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend

@@ -6,7 +6,8 @@ from typing import Final
 from lab.simulation.agents.world import Process, World
 from lab.simulation.engine import nemesis
 from lab.simulation.engine.network import ConnectionEnd
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import SECOND
 
 _DURATION_MAX: Final = 25 * SECOND
 

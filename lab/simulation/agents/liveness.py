@@ -12,7 +12,7 @@ from itertools import permutations
 from typing import Any, Final
 
 from lab.simulation.agents.world import Process, World
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.rpc.membership import is_alive
 from quorate.consul.rpc.protocol import SERF_TTL_MS
 from quorate.registry.state.records import Node

@@ -11,8 +11,9 @@ from typing import Final
 
 from lab.simulation.agents.liveness import Liveness
 from lab.simulation.agents.world import World
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.world import Responded
+from quorate.common.time_units import SECOND
 from quorate.consul.kv.json import lease_of
 from quorate.net.http.message import Response
 

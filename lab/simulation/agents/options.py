@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.simulation.engine import nemesis, swarm
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import options as store
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 
 FAULTS: Final = (

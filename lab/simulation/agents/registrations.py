@@ -11,7 +11,8 @@ from functools import partial
 from typing import Final
 
 from lab.simulation.agents.world import Process, World
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.rpc.protocol import Item
 from quorate.net.http.message import Response
 from quorate.registry.state.catalog import Catalog

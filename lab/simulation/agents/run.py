@@ -15,7 +15,7 @@ from lab.simulation.agents.world import World
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.rpc.membership import is_alive
 
 _POLL_INTERVAL: Final = 250 * MILLISECOND

@@ -12,10 +12,11 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.disk.volumes import WatermarkedVolumes
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import http_formatters
 from lab.simulation.registry import world as servers
 from lab.simulation.registry.world import HTTP_PORT
+from quorate.common.time_units import SECOND
 from quorate.consul.agent.agent import LocalAgent
 from quorate.consul.agent.journal import FOLDER, Journal
 from quorate.consul.config import AgentConfig

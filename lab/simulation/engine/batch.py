@@ -17,6 +17,7 @@ from difflib import get_close_matches
 from typing import IO, Any, Final
 
 from lab.simulation.engine.result import Simulation
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 
 CHUNK_SECONDS: Final = 0.25
@@ -24,7 +25,6 @@ CHUNK_MAX: Final = 256
 RUN_TIMEOUT: Final = 600.0
 """The wall-clock limit of one run, in seconds."""
 _POLL_SECONDS: Final = 0.2
-_SECOND: Final = 1_000_000_000
 
 
 def options_with(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> dict[str, object] | None:
@@ -278,7 +278,7 @@ class Batch:
     def _assign(self, worker: _Worker) -> None:
         """Assign the next chunk of seeds to the worker, or end the worker if none is left."""
         totals = self.totals
-        each = totals.cpu / totals.seeds / _SECOND if totals.seeds else CHUNK_SECONDS
+        each = totals.cpu / totals.seeds / SECOND if totals.seeds else CHUNK_SECONDS
         size = max(1, min(CHUNK_MAX, int(CHUNK_SECONDS / max(each, 1e-9))))
         chunk: list[int] = []
         while self._assigning and len(chunk) < size:

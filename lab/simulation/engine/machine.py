@@ -10,8 +10,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Protocol
 
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import Call, Clock, RandomStream, Scheduler
 from quorate.common.environment import Handler, Listener
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 
 WALL_ORIGIN_MS = 1_700_000_000_000
 """The wall-clock time at the start of a run."""

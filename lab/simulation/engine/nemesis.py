@@ -16,8 +16,9 @@ from lab.simulation.engine.byzantine import FaultyPeer
 from lab.simulation.engine.cluster import Cluster
 from lab.simulation.engine.machine import Machine
 from lab.simulation.engine.network import ConnectionEnd
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.world import World
+from quorate.common.time_units import MILLISECOND
 
 FAULTS: Final = (
     "crash",

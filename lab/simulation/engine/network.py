@@ -13,10 +13,11 @@ from typing import Protocol
 
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.disk import File
 from quorate.common.environment import Handler
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, StorageError, UnavailableError, UsageError
 
 HIGH_WATER = 1 << 20

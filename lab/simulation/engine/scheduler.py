@@ -11,9 +11,6 @@ from typing import TypeVar
 
 Item = TypeVar("Item")
 
-MICROSECOND = 1_000
-MILLISECOND = 1_000_000
-SECOND = 1_000_000_000
 
 Call = Callable[..., None]
 

@@ -4,8 +4,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from lab.simulation.engine.machine import SimulatedEnvironment
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.kafka.world import TOPIC, World
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.network.network_client import NodeConnection, ResponseHandler
 from quorate.kafka.protocol import Api, ErrorCode, Message
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 from lab.checkers.history import History
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import batches, check_crc, records
 

@@ -11,9 +11,9 @@ partition's offset only grows, unless the coordinator accepts a commit from a me
 from collections.abc import Callable
 from typing import Final
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 
 GROUP: Final = "members"

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.simulation.engine import nemesis, swarm
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 
 FAULTS: Final = (*nemesis.FAULTS, "wipe", "lagging", "rolling", "reassign", "prefer", "liar", "bit_rot")
 

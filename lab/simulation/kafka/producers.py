@@ -12,9 +12,9 @@ from collections import deque
 from typing import Final
 
 from lab.checkers.history import History, Operation
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.apis.produce_batching import SMALL
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build

@@ -12,7 +12,6 @@ from lab.checkers.kafka import check
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.kafka import options as swarm
 from lab.simulation.kafka.client import AdminClient, KafkaClient
 from lab.simulation.kafka.consumers import Consumer, FinalReader
@@ -26,6 +25,7 @@ from lab.simulation.kafka.transactions import (
     check_transactions,
 )
 from lab.simulation.kafka.world import TOPIC, World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 EVENTS_MAX: Final = 600_000
 """The event limit of the fault phase. A run that reaches it is cut short and does not fail."""

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.kafka.client import KafkaClient
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 

@@ -23,9 +23,10 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.disk.volumes import Volumes
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import ConnectionEnd
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.kafka.byzantine import FetchForger
 from lab.simulation.kafka.trace_format import kafka_formatters
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.result_builder import SWEEP_MAX

@@ -10,11 +10,12 @@ from typing import Any
 from lab.simulation.engine import nemesis
 from lab.simulation.engine.byzantine import FaultyPeer
 from lab.simulation.engine.machine import Machine
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import byzantine
 from lab.simulation.paxos.byzantine import REPLAY_BUFFER_SIZE
 from lab.simulation.paxos.lease_workload import TTL_MAX
 from lab.simulation.paxos.world import AcceptorPromises, World
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
 from quorate.consensus.paxos.peer import PaxosOutput
 

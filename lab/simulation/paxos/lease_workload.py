@@ -8,8 +8,9 @@ lease of a silent client may last longer, but not forever.
 from collections.abc import Callable
 from typing import Final
 
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import World
+from quorate.common.time_units import MILLISECOND
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_command
 from quorate.kv.protocol.results import unpack_result

@@ -9,7 +9,7 @@ from lab.checkers.history import History
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import invariants
 from lab.simulation.paxos import options as swarm
 from lab.simulation.paxos.add_member import MemberAddition
@@ -18,6 +18,7 @@ from lab.simulation.paxos.clients import KvClients
 from lab.simulation.paxos.faults import Nemesis
 from lab.simulation.paxos.lease_workload import TTL_MAX, LeaseWorkload
 from lab.simulation.paxos.world import World
+from quorate.common.time_units import SECOND
 
 EVENTS_MAX = 60_000
 """The event limit of the fault phase. A run that reaches it is cut short and does not fail."""

@@ -13,9 +13,10 @@ from typing import Any, Final
 from lab.checkers import linearizability
 from lab.checkers.history import History
 from lab.checkers.models import Model
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.model import READS, WRITES, State, StepModel
 from lab.simulation.registry.world import World
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.errors import NO_LEADER
 from quorate.net.http.message import Response
 from quorate.registry.state.records import CRITICAL, PASSING

@@ -12,10 +12,11 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.disk.volumes import Volumes
 from lab.simulation.engine.machine import SimulatedEnvironment
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.world import MemberProcess, World
 from lab.simulation.zookeeper.member import CLIENT_PORT, member_config
 from lab.simulation.zookeeper.trace_format import FORMATTERS
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import CRITICAL, is_imported

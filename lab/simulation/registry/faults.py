@@ -1,9 +1,10 @@
 """The registry's faults: long partitions, faults in the middle of a restore, and those of the ZooKeeper server."""
 
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import faults
 from lab.simulation.registry.curator import Curator
 from lab.simulation.registry.world import World
+from quorate.common.time_units import SECOND
 from quorate.kv.protocol import commands
 
 

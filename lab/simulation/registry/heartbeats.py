@@ -12,8 +12,9 @@ any of these, a Eureka lease may last for five TTLs.
 from functools import partial
 from typing import Final
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.world import MemberProcess, World
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import commands
 from quorate.kv.store.tables import RowChange
 from quorate.registry.registry import UNKNOWN

@@ -14,9 +14,10 @@ from typing import Final
 
 from lab.checkers.history import History
 from lab.checkers.models import Register
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.clients import check_history
 from lab.simulation.registry.world import MemberProcess, World
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.endpoints.snapshot.archive import Reader
 from quorate.consul.errors import NO_LEADER
 from quorate.kv.protocol.commands import STAGED_ITEM

@@ -11,7 +11,6 @@ from typing import Any, Final
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.registry import options as swarm
 from lab.simulation.registry.clients import Clients
 from lab.simulation.registry.collisions import CollidingClients
@@ -20,6 +19,7 @@ from lab.simulation.registry.faults import Nemesis
 from lab.simulation.registry.heartbeats import Heartbeats
 from lab.simulation.registry.restores import Restores
 from lab.simulation.registry.world import World
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.http.message import Response
 
 _POLL_INTERVAL: Final = 250 * MILLISECOND

@@ -10,11 +10,12 @@ from typing import Any, Final, Protocol
 
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.machine import SimulatedEnvironment
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from lab.simulation.sentinel.replication import RedisHandler
 from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from quorate.common.environment import Connection, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
 
 _REQUEST_TIMEOUT: Final = 2000 * MILLISECOND

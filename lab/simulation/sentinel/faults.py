@@ -11,10 +11,11 @@ from typing import Any
 
 from lab.simulation.engine import nemesis
 from lab.simulation.engine.byzantine import FaultyPeer
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.sentinel import byzantine, redis
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.world import MASTER, World, address_of
+from quorate.common.time_units import MILLISECOND, SECOND
 
 _CHANNEL = "__sentinel__:hello"
 _STEPS = ("+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")

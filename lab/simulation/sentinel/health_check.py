@@ -7,11 +7,12 @@ the sentinels have said that one is possible.
 from typing import Final
 
 from lab.simulation.engine import run
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.sentinel import options as swarm
 from lab.simulation.sentinel.acl import User
 from lab.simulation.sentinel.persistence import OPEN_USERS
 from lab.simulation.sentinel.world import MASTER, World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 _POLL: Final = 20 * MILLISECOND
 _SETTLING: Final = 7 * SECOND

@@ -2,9 +2,10 @@
 
 from typing import Final
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.sentinel import redis
 from lab.simulation.sentinel.world import MASTER, World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 _PERIOD: Final = 250 * MILLISECOND
 

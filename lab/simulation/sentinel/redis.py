@@ -11,11 +11,11 @@ from copy import deepcopy
 from typing import Any, Final
 
 from lab.simulation.engine.machine import SimulatedEnvironment
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.acl import User
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.replication import RedisHandler, ReplicationBacklog
 from quorate.common.environment import Connection, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 

@@ -10,13 +10,14 @@ from typing import Any
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.sentinel import options as swarm
 from lab.simulation.sentinel.faults import Nemesis
 from lab.simulation.sentinel.health_check import HealthCheck
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.recovery import Operator
 from lab.simulation.sentinel.world import MASTER, World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 EVENTS_MAX = 200_000
 """The event limit of the first phase. A run that reaches it is shortened, and does not fail."""

@@ -10,7 +10,7 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.disk.volumes import Volumes
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.sentinel import byzantine, redis
 from lab.simulation.sentinel.client import RedisCall, Writer
 from lab.simulation.sentinel.dns import Dns
@@ -19,6 +19,7 @@ from lab.simulation.sentinel.persistence import OPEN_USERS, SENTINEL_PASSWORD, S
 from lab.simulation.sentinel.state_disk import StateDisk
 from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from lab.simulation.sentinel.trace_format import resp_formatters
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.node.sentinel.state_file import StateFile
 from quorate.sentinel.commands import dispatch

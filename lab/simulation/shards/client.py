@@ -7,9 +7,10 @@ resolves the intents that a request meets.
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import World
 from lab.simulation.transactions.executor import PendingResult
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.client.errors import (
     ConflictError,
     DeadlineExceededError,

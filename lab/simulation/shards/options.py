@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.simulation.engine import swarm
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import options as paxos
+from quorate.common.time_units import MILLISECOND, SECOND
 
 FAULTS: Final = paxos.FAULTS
 

@@ -8,10 +8,11 @@ from typing import Any, cast
 
 from lab.checkers.history import History, Operation
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import World
 from lab.simulation.shards.client import SimKv
 from lab.simulation.transactions.executor import VirtualExecutor
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.kv.client.errors import ConflictError, DeadlineExceededError, OutcomeUnknownError
 from quorate.kv.client.records import modified_at, put

@@ -8,11 +8,11 @@ from typing import Any
 from lab.checkers import list_append
 from lab.checkers.history import History
 from lab.simulation.engine.run import ProtocolSimulation
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.paxos.run import Run as PaxosRun
 from lab.simulation.paxos.world import World
 from lab.simulation.shards import options as swarm
 from lab.simulation.shards.processes import ShardProcess
+from quorate.common.time_units import SECOND
 from quorate.transactions.protocol.flow import Done, Failed
 
 _SWEEPS = 20

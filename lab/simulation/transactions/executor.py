@@ -3,9 +3,10 @@
 from collections.abc import Callable, Generator
 from typing import Any
 
-from lab.simulation.engine.scheduler import SECOND, Scheduler
+from lab.simulation.engine.scheduler import Scheduler
 from lab.simulation.engine.trace_format import Exchange
 from lab.simulation.transactions.trace_format import describe_request, describe_response
+from quorate.common.time_units import SECOND
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
 

@@ -7,13 +7,14 @@ from typing import Any, cast
 
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.nemesis import BaseNemesis
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.transactions.kafka_cluster import BROKERS, SimKafka
 from lab.simulation.transactions.options import KAFKA_FAULTS
 from lab.simulation.transactions.processes import CoordinatorProcess
 from lab.simulation.transactions.servers import SimDatabase
 from lab.simulation.transactions.store import SimStore
 from lab.simulation.transactions.world import SPACE, World
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, sleep
 from quorate.transactions.protocol.participant import Listed

@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any
 
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.world import World
 from lab.simulation.transactions.executor import PendingResult
 from lab.simulation.transactions.kafka_storage import SimGroup, SimPartition
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.coordinator.transaction import metadata as states
 from quorate.kafka.coordinator.transaction import transitions
 from quorate.kafka.coordinator.transaction.metadata import TopicPartition, TransactionMetadata

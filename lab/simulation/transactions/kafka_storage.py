@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.kafka.protocol import ErrorCode, KafkaError, batches
 
 _DUPLICATE_WINDOW = 5

@@ -3,11 +3,12 @@
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.transactions.executor import PendingResult
 from lab.simulation.transactions.kafka_cluster import BROKERS, GROUP, INPUT, NAME, OUTPUT, OUTPUT_PARTITIONS
 from lab.simulation.transactions.kafka_invariants import KafkaInvariants, Sent
 from lab.simulation.transactions.world import SPACE, World
+from quorate.common.time_units import SECOND
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.kafka.participant import KafkaParticipant
 from quorate.transactions.protocol.commit import EnlistedBranch

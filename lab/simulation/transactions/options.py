@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.simulation.engine import nemesis, swarm
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.transactions.kafka_workload import SMALL_RETAIN_BYTES
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.transactions.participants.kafka.participant import RETAIN_BYTES
 
 KAFKA_FAULTS: Final = (

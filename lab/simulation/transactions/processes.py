@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, cast
 
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import Exchange
 from lab.simulation.transactions.executor import PendingResult, VirtualExecutor
 from lab.simulation.transactions.kafka_cluster import NAME as KAFKA
@@ -14,6 +14,7 @@ from lab.simulation.transactions.kafka_workload import KafkaWorkload
 from lab.simulation.transactions.options import LOG_FAULTS
 from lab.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from lab.simulation.transactions.world import SPACE, World
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.kv.client.records import put
 from quorate.transactions import gtid as gtids

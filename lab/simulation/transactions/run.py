@@ -8,13 +8,13 @@ from typing import Any
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.transactions import options as swarm
 from lab.simulation.transactions.faults import Nemesis
 from lab.simulation.transactions.kafka_cluster import NAME as KAFKA
 from lab.simulation.transactions.processes import CoordinatorProcess
 from lab.simulation.transactions.store import NAME as LOG
 from lab.simulation.transactions.world import World
+from quorate.common.time_units import SECOND
 from quorate.transactions.protocol.flow import Done, Failed
 
 EVENTS_MAX = 150_000

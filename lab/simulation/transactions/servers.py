@@ -13,9 +13,10 @@ from copy import copy
 from operator import eq, ge, lt
 from typing import Any
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.transactions.executor import PendingResult
 from lab.simulation.transactions.log_tables import LogTables, is_for_log
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError

@@ -6,8 +6,9 @@ Replication is simulated separately, in ``paxos``.
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from lab.simulation.engine.scheduler import SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.transactions.executor import PendingResult
+from quorate.common.time_units import SECOND
 from quorate.kv.client.errors import ConflictError, DeadlineExceededError, LockedError
 from quorate.kv.client.records import Item, key_bytes
 from quorate.kv.protocol import commands

@@ -6,12 +6,13 @@ from typing import Any
 
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine import world
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.transactions.kafka_invariants import KafkaInvariants
 from lab.simulation.transactions.log_tables import LogTables
 from lab.simulation.transactions.mysql import SimMySQL
 from lab.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from lab.simulation.transactions.store import SimStore
+from quorate.common.time_units import SECOND
 from quorate.kv.protocol.decisions import DecisionKeys, prefix_of
 from quorate.transactions.database_log.sql import REGISTERS, PostgresDialect, XaDialect
 from quorate.transactions.gtid import parse

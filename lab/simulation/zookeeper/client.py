@@ -10,8 +10,9 @@ from typing import Any
 from lab.checkers.history import History, Operation
 from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.result import InvariantError
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper import requests
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper import client
 from quorate.zookeeper.client.requests import Reply, WatchedEvent

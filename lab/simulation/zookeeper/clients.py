@@ -6,10 +6,11 @@ from random import Random
 from lab.checkers.history import History, Operation
 from lab.checkers.zookeeper.order import WRITES
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MILLISECOND
 
 
 class ZooKeeperClients:

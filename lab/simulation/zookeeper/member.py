@@ -4,7 +4,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lab.simulation.engine.scheduler import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.zookeeper.config.member_config import MemberConfig

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.simulation.engine import nemesis, swarm
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 from quorate.errors import UsageError
 
 FAULTS: Final = (

@@ -5,9 +5,10 @@ from random import Random
 from typing import NamedTuple
 
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.roster import SUPER_USER, Roster, server_line
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Configuration, PeerType, ServerSpec
 from quorate.zookeeper.client import Client, Reply, requests
 from quorate.zookeeper.protocol.constants import Code

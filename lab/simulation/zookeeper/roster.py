@@ -6,9 +6,10 @@ from typing import Any, Final
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT, address_of
 from quorate.common.disk import Sync, Write
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.zookeeper.config import parser
 from quorate.zookeeper.config.dynamic_files import DynamicFiles

@@ -7,13 +7,14 @@ from lab.checkers import zookeeper as guarantees
 from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper import options as swarm
 from lab.simulation.zookeeper.clients import ZooKeeperClients
 from lab.simulation.zookeeper.configurations import is_quorum
 from lab.simulation.zookeeper.faults import Nemesis
 from lab.simulation.zookeeper.requests import stat_fields
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import SECOND
 from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.protocol.txns import CreateSession, unpack_txn
 

@@ -9,12 +9,9 @@ milliseconds since the Unix epoch; use it only for timestamps that users see, ne
 
 from collections.abc import Callable
 from random import Random
-from typing import Final, Protocol
+from typing import Protocol
 
 from quorate.common.disk import File
-
-MILLISECOND: Final = 1_000_000
-"""Nanoseconds in a millisecond."""
 
 
 def next_multiple(now: int, period: int) -> int:

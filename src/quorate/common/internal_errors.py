@@ -13,15 +13,16 @@ from contextlib import contextmanager, suppress
 from typing import Final
 from weakref import WeakSet
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
 from quorate.common.metrics import Family, counter, lines
+from quorate.common.time_units import SECOND
 
 METRIC: Final = "quorate_internal_errors"
 DESCRIPTION: Final = "Unexpected exceptions; the log has their tracebacks"
 REPEATED: Final = 3
 WINDOW_S: Final = 300
 """A node with ``REPEATED`` internal errors within this many seconds is reported as failing."""
-GRACE: Final = 5000 * MILLISECOND
+GRACE: Final = 5 * SECOND
 """Nanoseconds for which a request may still get its normal response after an internal error."""
 
 _log = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ Sources: PostgreSQL's ``commit_delay`` and ``commit_siblings``; docs/decisions/0
 
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 
 SIBLINGS: Final = 4

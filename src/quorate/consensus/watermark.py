@@ -16,7 +16,8 @@ from typing import Final
 from zlib import crc32
 
 from quorate.common.disk import Disk, Done, Sync, Write
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import CorruptionError
 
 log = logging.getLogger(__name__)

@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.registry import Registry
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import Instance, Node
 
-_STALENESS: Final = 1000 * MILLISECOND
+_STALENESS: Final = 1 * SECOND
 
 
 class LocalCatalog:

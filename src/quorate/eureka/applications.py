@@ -10,7 +10,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MINUTE
 from quorate.eureka.instance_info import (
     ADDED,
     DELETED,
@@ -26,7 +27,7 @@ from quorate.net.backlog import Backlog
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import CRITICAL, UP, Instance, Key, Node
 
-DELTA_RETENTION: Final = 180_000 * MILLISECOND
+DELTA_RETENTION: Final = 3 * MINUTE
 """The time for which a change stays in the delta."""
 JSON: Final = "application/json"
 XML: Final = "application/xml"

@@ -13,7 +13,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from zlib import crc32
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.eureka.applications import Applications
 from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty_timestamp
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
@@ -26,9 +27,9 @@ from quorate.registry.state.records import Instance, Key
 
 log = logging.getLogger(__name__)
 
-_TICK: Final = 1000 * MILLISECOND
+_TICK: Final = 1 * SECOND
 _BATCH_DELAY: Final = 50 * MILLISECOND
-_RETRY_DELAY: Final = 1000 * MILLISECOND
+_RETRY_DELAY: Final = 1 * SECOND
 _TIMEOUT_MS: Final = 5000
 _BATCH_MAX: Final = 250
 """The maximum number of items per request, as in Netflix's server."""

@@ -8,7 +8,8 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND, Environment, Listener
+from quorate.common.environment import Environment, Listener
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, StorageError
 from quorate.kafka.apis.admin.acls import AclApis
 from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
 
 log = getLogger(__name__)
 
-_SHUTDOWN_TIME = 5_000 * MILLISECOND
+_SHUTDOWN_TIME = 5 * SECOND
 """The time for which a stopping broker waits until other brokers have taken over its leaderships.
 
 When a whole cluster stops, no broker may be left to take over.

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from quorate.common.callbacks import recursive
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 
 UNREAD_MAX = 128 << 20
 """No large response is built while this many bytes are buffered for all clients together."""
@@ -22,7 +23,7 @@ _PAUSE = _SLICE
 """The pause after a long slice. A write needs several event loop iterations, and gets them meanwhile."""
 
 
-_STALL_TIMEOUT = 5000 * MILLISECOND
+_STALL_TIMEOUT = 5 * SECOND
 """A client that reads nothing for this long is dropped if other clients are waiting for buffer space."""
 
 

@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.common.environment import BaseHandler, Connection, Environment
+from quorate.common.time_units import MILLISECOND
 
 RESPONSE_MAX: Final = 1 << 20
 """The maximum size of a response, in bytes."""

@@ -12,7 +12,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.common.environment import Connection, Environment
+from quorate.common.time_units import MILLISECOND
 
 _SLICE: Final = 10 * MILLISECOND
 _SLICE_INTERVAL: Final = MILLISECOND

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MINUTE
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
@@ -34,7 +35,7 @@ from quorate.registry.state.transaction import EditRejectedError, Transaction
 __all__ = ["OUTCOME_UNKNOWN", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditRejectedError", "Registry", "Transaction"]
 
 UNKNOWN: Final = "there is no such instance, node or check"
-OUTPUT_EVERY: Final = 300_000 * MILLISECOND
+OUTPUT_EVERY: Final = 5 * MINUTE
 _START_TIMEOUT_MS: Final = 2000
 """A member that finds no leader for this time after its start serves stale reads from its disk."""
 

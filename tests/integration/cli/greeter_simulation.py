@@ -11,8 +11,8 @@ from lab.simulation.engine.cluster import Cluster
 from lab.simulation.engine.disk.volumes import Volumes
 from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.common.environment import Connection
+from quorate.common.time_units import MILLISECOND, SECOND
 
 PORT = 70
 BEAT = 100 * MILLISECOND

@@ -8,10 +8,10 @@ from pathlib import Path
 from tests.support.processes import free_ports
 
 from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.errors import CorruptionError, QuorateError
 from quorate.runtime.disk.file_disk import FileDisk

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from tests.integration.consensus.hosts import Hosts
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.peer import PaxosOutput
 from quorate.consensus.paxos.reconfiguration import Reconfiguration
-from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.errors import QuorateError, UsageError
 
 

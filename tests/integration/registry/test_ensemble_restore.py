@@ -18,7 +18,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry import TIMEOUT, Member, eventually, run_members
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 
 
 @contextmanager

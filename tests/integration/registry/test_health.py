@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.registry.registry import Registry
 from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 

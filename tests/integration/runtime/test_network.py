@@ -16,7 +16,8 @@ import pytest
 import uvloop
 from tests.integration.runtime.harness import Harness, Recorder, harness
 
-from quorate.common.environment import MILLISECOND, Connection, Handler
+from quorate.common.environment import Connection, Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
 from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run

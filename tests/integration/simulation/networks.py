@@ -17,9 +17,10 @@ from tests.unit.simulation.worlds import TwoMachines
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.network import _FIN, ConnectionEnd
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Environment, Listener
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -16,7 +16,7 @@ from tests.integration.simulation.runner import check, run_until
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import (
     Allocate,
     File,
@@ -29,6 +29,7 @@ from quorate.common.disk import (
     Truncate,
     Write,
 )
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 

@@ -20,7 +20,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from tests.integration.simulation.networks import CONTENT, FILE, FLOOD, Network, RealNetwork, SimulatedNetwork
 from tests.integration.simulation.runner import check, run_until
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 from quorate.runtime.net import stream
 

@@ -8,7 +8,7 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.registry import bind_to_no_check
 
 from lab.simulation.agents.run import SIMULATION
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.agent import failover, server_pool
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.agent.state import LocalState

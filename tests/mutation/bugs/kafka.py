@@ -6,9 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.kafka.run import SIMULATION
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.result_builder import ResultBuilder

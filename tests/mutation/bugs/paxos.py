@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.paxos.options import FAULTS
 from lab.simulation.paxos.run import SIMULATION
 from quorate.common.disk import Disk, Done, Sync
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import Outbox
 from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos import peer as peers

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.registry.run import SIMULATION
+from quorate.common.time_units import SECOND
 from quorate.kv.protocol.rows import EXPECT, RowOperation
 from quorate.kv.server import service as services
 from quorate.kv.server.barrier import ReadBarrier

@@ -5,7 +5,6 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.sentinel.options import (
     ADDRESS_REUSED,
     REPLICA_GONE,
@@ -18,7 +17,7 @@ from lab.simulation.sentinel.options import (
     SUCCESSOR_EMPTY,
 )
 from lab.simulation.sentinel.run import SIMULATION
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor import persistence
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.election import Election

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.shards.run import SIMULATION
+from quorate.common.time_units import MILLISECOND
 from quorate.kv.protocol import commands, decisions, intent_resolver
 from quorate.kv.protocol.intent_resolver import Work
 from quorate.kv.protocol.results import Locker

@@ -6,10 +6,10 @@ from typing import Any, Final
 from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.txn_kafka import KAFKA_BUGS
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.transactions.options import FAULTS
 from lab.simulation.transactions.run import SIMULATION
 from lab.simulation.transactions.servers import PREPARED, SimDatabase
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.session import BROKEN, SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError

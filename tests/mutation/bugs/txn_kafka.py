@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Patch
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.transactions.options import FAULTS
 from lab.simulation.transactions.run import SIMULATION
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.errors import UnknownBranchError, VotedNoError
 from quorate.transactions.participants.kafka import participant
 from quorate.transactions.participants.kafka.client import Client, Position, Producer, State

@@ -10,7 +10,7 @@ import pytest
 from tests.support import soaking
 from tests.support.virtual_cluster import VirtualCluster
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 
 ACTIONS = ("split", "heal", "block", "crash", "pause", "slow", "wipe", *("start", "leave", "remove") * 2)
 

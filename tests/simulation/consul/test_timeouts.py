@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 
 
 @pytest.fixture

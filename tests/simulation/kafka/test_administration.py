@@ -28,8 +28,8 @@ from tests.unit.kafka.cluster_operations import (
     set_elr,
 )
 
-from lab.simulation.engine.scheduler import SECOND
 from quorate.common.disk import Truncate
+from quorate.common.time_units import SECOND
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records

@@ -3,9 +3,9 @@
 import pytest
 from tests.support.simulation_seeds import passed
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.kafka import options
 from lab.simulation.kafka.run import SIMULATION, Run
+from quorate.common.time_units import MILLISECOND, SECOND
 
 pytestmark = pytest.mark.slow
 

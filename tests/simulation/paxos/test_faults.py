@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.paxos.group import Group
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import MILLISECOND, SECOND
 
 pytestmark = pytest.mark.slow
 

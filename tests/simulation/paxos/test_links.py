@@ -7,7 +7,8 @@ import pytest
 from tests.unit.simulation.worlds import TwoMachines
 
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.common.environment import MILLISECOND, Connection
+from quorate.common.environment import Connection
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import Handshake
 from quorate.consensus.paxos.links import Links

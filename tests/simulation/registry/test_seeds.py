@@ -3,8 +3,8 @@
 import pytest
 from tests.support.simulation_seeds import passed
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.registry.run import SIMULATION
+from quorate.common.time_units import SECOND
 
 pytestmark = pytest.mark.slow
 

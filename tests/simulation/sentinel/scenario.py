@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from lab.simulation.engine import trace as kinds
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND
 from lab.simulation.sentinel import options
 from lab.simulation.sentinel.redis import RedisServer
 from lab.simulation.sentinel.world import FIRST_SERVER, MASTER, World
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.resp import Value

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.world import MASTER, SentinelIncarnation
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError, UsageError
 from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState
 from quorate.sentinel.monitor.agreement.group import Agreement

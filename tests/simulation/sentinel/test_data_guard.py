@@ -5,10 +5,10 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_failovers import leader
 from tests.simulation.sentinel.test_forced_failover import fail_over, send
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.options import ADDRESS_REUSED
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.run import SIMULATION
+from quorate.common.time_units import MILLISECOND, SECOND
 
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
 FOREIGN = {b"foreign": b"1"}

@@ -3,7 +3,7 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.election import EPOCH_LEAP, FORCED_VOTE_TIMEOUT
 from quorate.sentinel.monitor.epochs import highest_epoch
 

@@ -3,7 +3,7 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
 from quorate.sentinel.protocol.resp import CommandError
 

@@ -7,8 +7,8 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_switchover import check_writes
 from tests.support.matrices import sliced
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.client import RedisCall
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol.resp import command
 
 STALL_MS = 5000

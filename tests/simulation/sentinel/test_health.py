@@ -8,12 +8,12 @@ from tests.simulation.sentinel.test_data_guard import foreign_disk, restart
 from tests.simulation.sentinel.test_forced_failover import send
 from tests.simulation.sentinel.test_strict import Strict
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel import options
 from lab.simulation.sentinel.acl import User
 from lab.simulation.sentinel.persistence import OPEN_USERS
 from lab.simulation.sentinel.run import SIMULATION
 from lab.simulation.sentinel.world import MASTER
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.sentinel.protocol.master_health import MasterHealth, parse_health
 from quorate.sentinel.protocol.resp import ReplyError

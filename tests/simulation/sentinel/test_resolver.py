@@ -3,8 +3,8 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.world import address_of, name_of
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import S_DOWN
 
 TIMEOUT = 10 * SECOND

@@ -7,8 +7,8 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.simulation.sentinel.test_health import until_all_say
 from tests.simulation.sentinel.test_strict import Strict
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.sentinel.world import MASTER
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.monitor import NOT_SAVED
 from quorate.sentinel.protocol.resp import ReplyError
 

@@ -18,9 +18,9 @@ from tests.simulation.sentinel.scenario import Scenario
 from tests.simulation.sentinel.test_health import assessments, until_all_say
 from tests.simulation.sentinel.test_strict_liveness import block
 
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.sentinel.client import RedisCall
 from lab.simulation.sentinel.redis import RedisServer
+from quorate.common.time_units import SECOND
 from quorate.sentinel.protocol.resp import Value, command
 
 SENTINELS, MASTER, REPLICAS = "Lab", "M", "xy"

@@ -6,7 +6,7 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.support.matrices import sliced
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 
 REPLICAS = (FIRST + 1, FIRST + 2)

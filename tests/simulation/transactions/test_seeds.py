@@ -7,9 +7,9 @@ from tests.mutation.bugs import bugs
 from tests.mutation.bugs.txn import FAILOVERS, LOG_FAILOVERS
 from tests.support.simulation_seeds import passed
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND
 from lab.simulation.transactions.options import LOG_FAULTS
 from lab.simulation.transactions.run import SIMULATION
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.participants.kafka.entries import Status
 
 pytestmark = pytest.mark.slow

@@ -1,9 +1,9 @@
 """A simulated ZooKeeper world without random faults, for directed tests."""
 
 from lab.checkers.history import Operation
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND
 from lab.simulation.zookeeper import options as swarm
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 
 
 def quiet(seed: int, members: int, **changes: object) -> World:

@@ -4,8 +4,9 @@ import pytest
 from tests.simulation.zookeeper.fault_free import quiet
 from tests.simulation.zookeeper.test_recovery import clients
 
-from lab.simulation.engine.scheduler import SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
+from quorate.common.time_units import SECOND
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.consensus.zab.replica import ServiceEvent
 from quorate.zookeeper.server import member

@@ -3,9 +3,9 @@
 from tests.simulation.zookeeper.test_sessions import Ensemble
 
 from lab.checkers.history import NEVER, Operation
-from lab.simulation.engine.scheduler import SECOND
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from quorate.common.disk import Write
+from quorate.common.time_units import SECOND
 from quorate.consensus.zab.messages import State, first_zxid
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file

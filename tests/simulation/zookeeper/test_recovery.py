@@ -9,11 +9,12 @@ import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
 
 from lab.checkers.history import History
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 RECOVERY_MAX = 150 * MILLISECOND
 """Twice the measured time. An election that waits for a resend or for finalize_wait takes over 200 ms."""

@@ -11,8 +11,9 @@ from tests.unit.zookeeper.persistence.data_dir import apply, create
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Sync, Write
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.watermark import Watermark
 from quorate.net.http.message import Pending, Request
 from quorate.runtime.process.usage import host_environment, usage

@@ -7,9 +7,10 @@ import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
 
 from lab.checkers.history import NEVER, History, Operation
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
+from quorate.common.time_units import MILLISECOND, SECOND
 
 
 class Ensemble:

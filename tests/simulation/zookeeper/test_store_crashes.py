@@ -16,8 +16,9 @@ from tests.unit.zookeeper.persistence.data_dir import apply, create
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import SimulatedEnvironment
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Done, Write
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.zookeeper.persistence.recovery import Recovery

@@ -10,11 +10,12 @@ from tests.simulation.zookeeper.fault_free import ignore, quiet
 
 from lab.checkers.history import History
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from lab.simulation.zookeeper.world import MemberIncarnation, World
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.zookeeper.persistence.term_file import PATH
 from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.server.history_guard import HistoryGuard

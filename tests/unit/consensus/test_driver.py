@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from tests.support.clock import Clock
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 

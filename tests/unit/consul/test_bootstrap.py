@@ -10,9 +10,10 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import Network, NetworkConditions
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.environment import BaseHandler, Connection
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.server import state as records
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route

@@ -3,7 +3,7 @@
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.dns.frontend import Respond
 from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER

@@ -10,8 +10,9 @@ from tests.support.clock import Clock
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Write
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.agent.aliases import AliasChecks

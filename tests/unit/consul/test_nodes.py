@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 import pytest
 from tests.support import virtual_agents
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints

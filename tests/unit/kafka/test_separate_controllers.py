@@ -4,8 +4,8 @@ import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create
 
-from lab.simulation.engine.scheduler import SECOND
 from quorate.common.disk import Write
+from quorate.common.time_units import SECOND
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER
 from quorate.kafka.metadata.records import pack_entry

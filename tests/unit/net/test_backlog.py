@@ -5,7 +5,7 @@ from itertools import groupby
 
 from tests.support.clock import Clock
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.net.backlog import Backlog
 
 

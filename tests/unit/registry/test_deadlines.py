@@ -6,10 +6,9 @@ from typing import cast
 
 import pytest
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import SECOND
 from quorate.registry.health.deadlines import Deadlines
-
-SECOND = 1000 * MILLISECOND
 
 
 class Clock:

@@ -6,7 +6,7 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints

@@ -1,6 +1,6 @@
 """Self-preservation limits how many leases may expire when heartbeats stop."""
 
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.registry.health.self_preservation import SelfPreservation
 
 

@@ -10,7 +10,8 @@ from typing import Any, Self
 from tests.support.clock import Clock
 
 from quorate.common.disk import File
-from quorate.common.environment import MILLISECOND, Handler
+from quorate.common.environment import Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.sentinel.config.model import Address, KnownSentinel, MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica, Sentinel

@@ -10,8 +10,9 @@ from typing import Any
 
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 
 FAULTS = ("crash", "cut", "pause")

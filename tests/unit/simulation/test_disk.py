@@ -7,8 +7,9 @@ import pytest
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.disk.power_loss import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, Remove, Rename, Sync, Truncate, Write
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import LocalProtocolError, StorageError
 
 SEEDS = range(200)

@@ -4,7 +4,8 @@ from random import Random
 
 from tests.unit.simulation.worlds import TwoMachines
 
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, Clock
+from lab.simulation.engine.scheduler import Clock
+from quorate.common.time_units import MILLISECOND, SECOND
 
 
 def test_a_clock_drifts_and_jumps_but_never_goes_back() -> None:

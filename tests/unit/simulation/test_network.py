@@ -6,7 +6,8 @@ from tests.unit.simulation.worlds import PORT, TwoMachines
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.network import HIGH_WATER, KERNEL_BUFFER
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 
 

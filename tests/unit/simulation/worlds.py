@@ -4,9 +4,10 @@ from random import Random
 
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import ConnectionEnd, Network, NetworkConditions
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.environment import Connection
+from quorate.common.time_units import MILLISECOND
 
 PORT = 7000
 

@@ -28,8 +28,9 @@ from typing import Final
 from lab.simulation.engine.disk.content import VirtualFile
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.machine import WALL_ORIGIN_MS
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Allocate, Done, MakeFolder, Operation, ReadDone, Remove, Rename, Sync, Truncate, Write
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 from quorate.errors import StorageError
 
 _STEPS: Final[dict[type, tuple[str, str]]] = {

@@ -16,7 +16,8 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
+from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 from quorate.net.time_slicing import pace_reading
@@ -33,14 +34,14 @@ _STABLE_TIMEOUTS = 32
 """A member's idle timeout halves after this many timeout periods without a false alarm."""
 _HANDSHAKE_IDLE_FACTOR = 4
 """The idle timeout during the handshake, as a multiple of ``idle``."""
-_HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
+_HANDSHAKE_TIMEOUT = 10 * SECOND
 """The maximum duration of a handshake."""
 _UNIDENTIFIED_MAX = 64
 """The maximum number of incoming connections in the handshake.
 
 One more closes the oldest, so that idle connections cannot lock out the members.
 """
-_WARNING_INTERVAL = 60_000 * MILLISECOND
+_WARNING_INTERVAL = 1 * MINUTE
 """The same warning about the same host is logged once in this interval."""
 _PROCESSES_MAX = 8
 """The number of processes that are remembered per member."""

@@ -8,6 +8,7 @@ more. When a round takes less than an election timeout, the member has caught up
 
 from collections.abc import Callable
 
+from quorate.common.time_units import SECOND
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import QuorateError
 
@@ -16,7 +17,6 @@ ChangeCallback = Callable[[QuorateError | None], None]
 
 _LAG_MAX = 8
 """A member that lacks at most this many entries has caught up, however long the round took."""
-_SECOND = 1_000_000_000
 
 
 class Reconfiguration:
@@ -77,7 +77,7 @@ class Reconfiguration:
             reason = f"it is connected, but a snapshot and the log up to {last} are still being sent; give it more time"
         else:
             reason = f"it holds the log up to {progress} of {last}; give it more time"
-        return QuorateError(f"member {member.sid} did not catch up in {self._timeout / _SECOND:g} s: {reason}")
+        return QuorateError(f"member {member.sid} did not catch up in {self._timeout / SECOND:g} s: {reason}")
 
 
 def format_addresses(member: PaxosMember) -> str:

@@ -1,8 +1,8 @@
 """The settings of a Paxos group."""
 
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 
-MILLISECOND = 1_000_000
 SID_MAX = 0xFFFF
 
 

@@ -19,8 +19,9 @@ With quorum SASL, the dialler authenticates right after its initial message, bef
 from collections.abc import Callable, Sequence
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.jute import INT
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
@@ -40,15 +41,15 @@ from quorate.errors import RemoteProtocolError
 log = getLogger(__name__)
 
 DIAL_TIMEOUT_MS = 5000
-HANDSHAKE_TIMEOUT = 5000 * MILLISECOND
+HANDSHAKE_TIMEOUT = 5 * SECOND
 """The timeout for the initial message and the login, and for the rest of a partly received notification."""
-LOGIN_GRACE = 1000 * MILLISECOND
+LOGIN_GRACE = 1 * SECOND
 """If SASL is optional, a peer that has not started to log in after this time is assumed not to use SASL."""
 RETRY_MIN = 20 * MILLISECOND
-RETRY_MAX = 1000 * MILLISECOND
-SIMULTANEOUS_DIAL_WINDOW = 2000 * MILLISECOND
+RETRY_MAX = 1 * SECOND
+SIMULTANEOUS_DIAL_WINDOW = 2 * SECOND
 """Two members may dial each other at once, so a link younger than this is not replaced when the smaller sid dials."""
-SILENCE_MAX = 3000 * MILLISECOND
+SILENCE_MAX = 3 * SECOND
 """The time for which LOOKING votes may go unanswered. It must exceed ``election.RESEND_MAX``."""
 QUEUE_MAX = 8 << 20
 """The maximum bytes queued for a peer that does not read, before its link is closed."""

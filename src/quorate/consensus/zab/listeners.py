@@ -4,14 +4,15 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Handler, Listener, Timer
+from quorate.common.environment import Environment, Handler, Listener, Timer
+from quorate.common.time_units import SECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all
 from quorate.errors import UnavailableError, UsageError
 
 log = getLogger(__name__)
 
-RETRY = 1000 * MILLISECOND
+RETRY = 1 * SECOND
 """The interval at which an unavailable address is tried again, as in Apache's QuorumCnxManager."""
 
 

@@ -14,7 +14,7 @@ picks. The driver dials the leader when a drain requests it, and reports ``conne
 
 from collections.abc import Hashable
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import Outbox, until
 from quorate.consensus.zab.configuration import Configuration, parse, version_of
 from quorate.consensus.zab.election import Election

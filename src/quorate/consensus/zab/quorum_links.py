@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
@@ -27,7 +28,7 @@ from quorate.net.time_slicing import pace_reading
 log = getLogger(__name__)
 
 DIAL_TIMEOUT_MS = 2000
-LOGIN_TIMEOUT = 5000 * MILLISECOND
+LOGIN_TIMEOUT = 5 * SECOND
 STREAM_QUEUE_BYTES = 1 << 20
 """The bytes of a snapshot that are kept in the connection's send queue."""
 STREAM_TURN = 2 * MILLISECOND

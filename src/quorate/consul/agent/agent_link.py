@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.common.address import is_address, is_host_port, join_host_port
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.failover import Failover
 from quorate.consul.agent.interfaces import SyncSource, Upstream
@@ -32,8 +33,8 @@ log = logging.getLogger(__name__)
 _AGENT_PORT: Final = 8301
 _CREATE_SESSION: Final = "/v1/session/create"
 _START_POLL: Final = 50 * MILLISECOND
-_LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
-_DRAIN_TIME: Final = 1000 * MILLISECOND
+_LEAVE_TIMEOUT: Final = 10 * SECOND
+_DRAIN_TIME: Final = 1 * SECOND
 """The time for which an agent that has left still serves blocking queries, which then show that its sessions ended."""
 
 

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.agent.state import NODE, LocalState, Record
 from quorate.consul.catalog.json import checks_of
@@ -17,7 +18,7 @@ from quorate.registry.health.checks import OUTPUT_MAX
 from quorate.registry.state.records import ALIAS, CRITICAL, PASSING, WARNING, Check
 
 _PAUSE: Final = 100 * MILLISECOND
-_RETRY_DELAY: Final = 2000 * MILLISECOND
+_RETRY_DELAY: Final = 2 * SECOND
 
 
 class _Target(NamedTuple):

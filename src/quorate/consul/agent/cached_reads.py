@@ -3,7 +3,8 @@
 from collections import OrderedDict
 from typing import Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.agent.token_cache import TokenCache
@@ -60,7 +61,7 @@ class CachedReads:
         return received(found) if isinstance(found, Response) else found.then(received)
 
     def _hit(self, entry: _Entry) -> Response:
-        age, response = (self._env.now() - entry.confirmed_at) // (1000 * MILLISECOND), entry.response
+        age, response = (self._env.now() - entry.confirmed_at) // SECOND, entry.response
         others = [header for header in response.headers if header[0].lower() != "x-cache"]
         return Response(200, response.body, response.content_type, (*others, ("X-Cache", "HIT"), ("Age", str(age))))
 

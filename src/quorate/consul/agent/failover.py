@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consul.agent.server_pool import Server, ServerPool
 from quorate.consul.dns import protocol as dns
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -18,11 +19,11 @@ from quorate.consul.rpc.transport import Cancel, Failure
 from quorate.net.http.message import Pending, Request, Response
 
 NO_SERVERS: Final = "No known Consul servers"
-_WRITE_GRACE: Final = 8000 * MILLISECOND
+_WRITE_GRACE: Final = 8 * SECOND
 """The time that a write still waits for a former server. A server without a leader responds within 7 s."""
-_RESPONSE_TIMEOUT: Final = 60_000 * MILLISECOND
+_RESPONSE_TIMEOUT: Final = 1 * MINUTE
 """The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
-_OWN_TIMEOUT: Final = 20_000 * MILLISECOND
+_OWN_TIMEOUT: Final = 20 * SECOND
 """The same limit for the agent's own requests. While a sync hangs, all later changes wait for it."""
 _ATTEMPTS_MAX: Final = 8
 _REPEATABLE: Final = ("/v1/session/renew/", dns.PATH)

@@ -3,7 +3,8 @@
 import logging
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.state import LocalState, Record
 from quorate.registry.health.checks import KINDS, CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import SECOND
 from quorate.errors import CorruptionError, StorageError
 
 log = logging.getLogger(__name__)
@@ -24,8 +25,8 @@ PATH: Final = f"{FOLDER}/journal"
 _NEW: Final = f"{PATH}.new"
 _OBSOLETE_MAX: Final = 256 << 10
 """The file is rewritten when it is this many bytes larger than twice its live content."""
-_LAZY_DELAY: Final = 1000 * MILLISECOND
-_RETRY_DELAY: Final = 2000 * MILLISECOND
+_LAZY_DELAY: Final = 1 * SECOND
+_RETRY_DELAY: Final = 2 * SECOND
 _encode: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 Done = Callable[[str], None]

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.common.address import is_host_port, split_host_port
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consul.errors import NO_LEADER
 from quorate.consul.rpc.protocol import HEARTBEAT_INTERVAL
 from quorate.consul.rpc.transport import Callback, Cancel, Failure, HttpTransport, Transport
@@ -21,16 +22,15 @@ from quorate.net.http.message import Request, Response
 
 log = logging.getLogger(__name__)
 
-_SECOND: Final = 1000 * MILLISECOND
-_HEDGE_DELAY: Final = _SECOND
+_HEDGE_DELAY: Final = SECOND
 _START_DELAY: Final = 100 * MILLISECOND
 """The interval at which a server's agent tries its own server while that starts."""
-_PROBE_TIMEOUT: Final = 4 * _SECOND
-_REBALANCE_INTERVAL: Final = 120 * _SECOND
+_PROBE_TIMEOUT: Final = 4 * SECOND
+_REBALANCE_INTERVAL: Final = 2 * MINUTE
 """An agent moves to another server after one to two times this long, so that a restarted server gets its share."""
-_ADOPTION_DELAY: Final = 3 * _SECOND
+_ADOPTION_DELAY: Final = 3 * SECOND
 """The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
-_STALL_TIMEOUT: Final = _SECOND
+_STALL_TIMEOUT: Final = SECOND
 """Shorter than a server's limit, because a response that waits for this agent also takes up the server's memory."""
 _SERVERS_MAX: Final = 32
 _NOT_ACCEPTED: Final[dict[str, Any]] = {
@@ -216,7 +216,7 @@ class ServerPool:
             server.close_idle(everything=False)
             if server.probe is not None and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
                 server.probe()
-                self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // _SECOND} s", sent=True))
+                self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // SECOND} s", sent=True))
         self._notify()
 
     def _schedule(self, when: int, callback: Callable[[], None]) -> None:

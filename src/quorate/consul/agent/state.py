@@ -15,7 +15,8 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.journal import Journal
 from quorate.consul.catalog.definitions import check_scripts_allowed
 from quorate.consul.config.model import AgentConfig

@@ -13,7 +13,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consul.agent.failover import NO_SERVERS, Failover
 from quorate.consul.agent.interfaces import SyncSource
 from quorate.consul.agent.server_pool import ServerPool
@@ -25,11 +26,11 @@ from quorate.registry.state.records import Instance, pack
 
 log = logging.getLogger(__name__)
 
-_FULL_SYNC_INTERVAL: Final = 60_000 * MILLISECOND
+_FULL_SYNC_INTERVAL: Final = 1 * MINUTE
 """A periodic full sync follows the previous one after one to two times this long, as in Consul."""
 _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 128 << 10
-_RETRY_INTERVAL: Final = 15_000 * MILLISECOND
+_RETRY_INTERVAL: Final = 15 * SECOND
 """An item that the servers have refused is sent again after this time."""
 _IMMEDIATE_ATTEMPTS: Final = 2
 """After this many failures in a row, a sync is tried only once per heartbeat."""

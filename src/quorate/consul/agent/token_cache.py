@@ -13,7 +13,8 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import ALLOW_ALL, DENIED, AclResolver, Authorizer, acl_not_found, token_of
 from quorate.consul.acl.rules import READ, WRITE, Rule, Rules
 from quorate.consul.agent.failover import Failover

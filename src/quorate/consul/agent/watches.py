@@ -8,7 +8,8 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.config.model import WatchConfig
 from quorate.net.http.message import Pending, Request, Response

@@ -9,6 +9,7 @@ from ipaddress import ip_network
 from typing import Any, Final
 
 from quorate.common.address import is_host_port
+from quorate.common.time_units import SECOND
 from quorate.consul import hcl
 from quorate.consul.config import sockaddr
 from quorate.consul.config.addresses import Addresses
@@ -26,7 +27,7 @@ from quorate.consul.config.model import (
     ZooKeeperConfig,
 )
 from quorate.consul.config.sources import Settings, from_arguments
-from quorate.consul.dns.settings import DOMAIN, SECOND, TTL_MAX, DnsSettings, Soa
+from quorate.consul.dns.settings import DOMAIN, TTL_MAX, DnsSettings, Soa
 from quorate.errors import ConfigError
 
 _DEFAULT: Final = AgentConfig("")

@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import SECOND
 from quorate.consul.dns import protocol
 from quorate.consul.dns.protocol import (
     QR,
@@ -29,7 +30,7 @@ log = logging.getLogger(__name__)
 
 IN_FLIGHT_MAX: Final = 256
 """The limit for queries that wait for a server, and separately for a recursor. Further ones get SERVFAIL."""
-UPSTREAM_TIMEOUT: Final = 4_000 * MILLISECOND
+UPSTREAM_TIMEOUT: Final = 4 * SECOND
 """The time after which a client gets SERVFAIL. Stub resolvers wait for 5 s by default."""
 
 Respond = Callable[[bytes | None], None]

@@ -24,12 +24,11 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from quorate.common.address import is_host_port, split_host_port
-from quorate.common.environment import MILLISECOND
 from quorate.common.go_duration import parse_duration
+from quorate.common.time_units import SECOND
 from quorate.common.toml import Table
 from quorate.errors import ConfigError
 
-SECOND: Final = 1000 * MILLISECOND
 TTL_MAX: Final = (1 << 31) - 1
 """In seconds (RFC 2181, section 8)."""
 DOMAIN: Final = re.compile(r"(?=.{1,200}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")

@@ -4,14 +4,15 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.dns.frontend import Respond
 from quorate.consul.dns.protocol import pack_frames
 from quorate.net.limits import AddressLimiter
 
 log = logging.getLogger(__name__)
 
-IDLE_TIMEOUT: Final = 30_000 * MILLISECOND
+IDLE_TIMEOUT: Final = 30 * SECOND
 """A connection is closed after this time without a complete query."""
 CONNECTIONS_MAX: Final = 1_000
 QUERIES_PER_TURN: Final = 100

@@ -9,12 +9,13 @@
 """
 
 from quorate.common.go_duration import parse_duration
+from quorate.common.time_units import DAY, SECOND
 from quorate.common.toml import Table
 from quorate.errors import ConfigError
 from quorate.kv.protocol import commands
 
-TTL_MIN_DEFAULT = 10 * 10**9
-TTL_MAX = 24 * 3600 * 10**9
+TTL_MIN_DEFAULT = 10 * SECOND
+TTL_MAX = 1 * DAY
 SIZE_DEFAULT = 512 << 10
 
 

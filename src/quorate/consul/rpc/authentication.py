@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.delegating_environment import DelegatingEnvironment
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
+from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError
 
 log = logging.getLogger(__name__)
@@ -17,8 +18,8 @@ log = logging.getLogger(__name__)
 _PROTOCOL: Final = int.from_bytes(b"agent")
 """The handshake's cluster id. It keeps a proof from being valid on another kind of port with the same key."""
 _DIALLER, _LISTENER = 1, 2
-_ACCEPT_TIMEOUT: Final = 10_000 * MILLISECOND
-_WARNING_INTERVAL: Final = 10_000 * MILLISECOND
+_ACCEPT_TIMEOUT: Final = 10 * SECOND
+_WARNING_INTERVAL: Final = 10 * SECOND
 _MISMATCH: Final = "the gossip key does not match, expected the same `encrypt` on all agents"
 _FORBIDDEN: Final = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\n\r\n%b" % (len(_MISMATCH), _MISMATCH.encode())
 

@@ -11,7 +11,7 @@ from typing import Final
 from zlib import crc32
 
 from quorate.common.address import join_host_port
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.limits import RECONNECT_TIMEOUT_S
 from quorate.consul.rpc.member import ALIVE, FAILED, LEFT, AgentMember
@@ -35,7 +35,7 @@ _SERF: Final = Check(
 )
 _TOMBSTONE_MS: Final = 24 * 3_600_000
 _TOMBSTONES_MAX: Final = 500
-_REAP_INTERVAL: Final = 15_000 * MILLISECOND
+_REAP_INTERVAL: Final = 15 * SECOND
 
 
 def member_of(node: Node | None) -> AgentMember | None:

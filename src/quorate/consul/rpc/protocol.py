@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Any, Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.net.http.message import Request
 from quorate.registry.state.records import OUTPUT_MAX, SERF_HEALTH, Check, Instance, Node, pack
@@ -39,7 +39,7 @@ TOKEN: Final = f"{PREFIX}token"
 
 CONFLICT: Final = 409
 """The status for an agent that the cluster refuses, and for a write with an old epoch."""
-HEARTBEAT_INTERVAL: Final = 2000 * MILLISECOND
+HEARTBEAT_INTERVAL: Final = 2 * SECOND
 SERF_TTL_MS: Final = 8000
 """An agent that has reached no server for this long is failed. Within it, an agent can try every server four times."""
 TOKEN_HEADER: Final = "x-consul-token"

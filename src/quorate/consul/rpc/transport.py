@@ -9,13 +9,14 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.common.environment import BaseHandler, Connection, Environment
+from quorate.common.time_units import SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response, Router
 
 _CONNECT_MS: Final = 3000
 _IDLE_MAX: Final = 64
-_IDLE_TIMEOUT: Final = 20_000 * MILLISECOND
+_IDLE_TIMEOUT: Final = 20 * SECOND
 """Far below the servers' idle timeout, because a write is lost if a server closes the connection as it is sent."""
 _HEAD_MAX: Final = 64 << 10
 _BODY_MAX: Final = 1 << 30

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER
@@ -27,10 +27,10 @@ GROUP: Final = 1
 SETTINGS: Final = Table("autopilot")
 """It has the document "settings" once an operator has changed them."""
 _VOTERS_MIN: Final = 3
-_DEAD_AFTER: Final = (2000 * MILLISECOND, 10_000 * MILLISECOND)
+_DEAD_AFTER: Final = (2 * SECOND, 10 * SECOND)
 """For an even and an odd number of voters. With an even number, the dead one only enlarges the quorum."""
-_CATCH_UP_TIMEOUT: Final = 60_000 * MILLISECOND
-_SHORT_CATCH_UP_TIMEOUT: Final = 1000 * MILLISECOND
+_CATCH_UP_TIMEOUT: Final = 1 * MINUTE
+_SHORT_CATCH_UP_TIMEOUT: Final = 1 * SECOND
 _REMOVE_PATH: Final = "/remove"
 _REMOVE_TIMEOUT_MS: Final = 7000
 _RETRY_DELAY: Final = 100 * MILLISECOND

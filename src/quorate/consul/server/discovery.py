@@ -11,7 +11,8 @@ from functools import partial
 from typing import Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.server import state as records
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Status
@@ -23,13 +24,13 @@ log = logging.getLogger(__name__)
 
 ADDRESS_PATH: Final = "/quorate/v1/server-address"
 """The path on the agent port whose response is the "host:port" of the server port."""
-INTERVAL: Final = 1000 * MILLISECOND
-FORGET_AFTER: Final = 30_000 * MILLISECOND
+INTERVAL: Final = 1 * SECOND
+FORGET_AFTER: Final = 30 * SECOND
 """A server that is not a voter is forgotten after this time without a response."""
 _STATUS_PATH: Final = "/status"
 _TIMEOUT_MS: Final = 3000
 _STATUS_AGE_MAX: Final = 2 * INTERVAL + _TIMEOUT_MS * MILLISECOND
-_JOIN_INTERVAL: Final = 30_000 * MILLISECOND
+_JOIN_INTERVAL: Final = 30 * SECOND
 """The interval between requests to a join address while the server is healthy."""
 _STATUS_BYTES_MAX: Final = 256 << 10
 _PEERS_MAX: Final = 64

@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorate.common.disk import Disk
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import SECOND
 from quorate.consensus.paxos.members import MEMBERS_MAX
 from quorate.consul.server import state as records
 from quorate.consul.server.discovery import Discovery
@@ -26,9 +27,9 @@ from quorate.errors import StorageError
 
 log = logging.getLogger(__name__)
 
-_ABORT_AFTER: Final = 10_000 * MILLISECOND
+_ABORT_AFTER: Final = 10 * SECOND
 """The time that the founders have to store a proposal."""
-_ORPHANED_AFTER: Final = 20_000 * MILLISECOND
+_ORPHANED_AFTER: Final = 20 * SECOND
 """The time after which no status of a replaced coordinator is still in flight, or counts as current."""
 _JOINER_IDS: Final = (MEMBERS_MAX + 1, 1 << 16)
 """The range of store IDs from which a joining server draws its own."""

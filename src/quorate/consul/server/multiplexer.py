@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from quorate.common.address import split_host_port
 from quorate.common.delegating_environment import DelegatingEnvironment
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
+from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
+from quorate.common.time_units import SECOND
 
-_HEADER_TIMEOUT: Final = 10_000 * MILLISECOND
+_HEADER_TIMEOUT: Final = 10 * SECOND
 
 
 class Channel(IntEnum):

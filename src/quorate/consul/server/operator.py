@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
 from quorate.common.go_duration import format_duration
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.json import service_json
 from quorate.consul.endpoints.status import RAFT_CONFIGURATION, STATUS_LEADER, raft_server

@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
 from quorate.common.address import join_host_port, split_host_port
-from quorate.common.environment import MILLISECOND, Handler
+from quorate.common.environment import Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import (

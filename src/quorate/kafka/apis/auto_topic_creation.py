@@ -7,14 +7,14 @@ from collections.abc import Iterable
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
 
-TIMEOUT: Final = 3_000 * MILLISECOND
+TIMEOUT: Final = 3 * SECOND
 """After this time without the controller's response, a client's retry starts another attempt."""
 _REPLICAS_MAX: Final = 0x7FFF
 _CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)

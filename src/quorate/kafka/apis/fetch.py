@@ -14,7 +14,8 @@ A broker that sends many small responses also delays the next round, so that res
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.fetch_session import CachedPartition, FetchSession, FetchSessionCache
 from quorate.kafka.apis.metadata import add_current_leaders
@@ -44,7 +45,7 @@ _CURRENT_LEADER_FROM: Final = 16
 _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors for which the list of aborted transactions is empty instead of null."""
-_READ_TIMEOUT: Final = 1000 * MILLISECOND
+_READ_TIMEOUT: Final = 1 * SECOND
 """The time after its deadline for which a fetch that keeps files open waits for the reads of other partitions."""
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
@@ -76,7 +77,7 @@ class FetchLinger:
     __slots__ = ("_interval", "commits", "until")
 
     def __init__(self, thresholds: BusyThresholds) -> None:
-        self._interval = 1000 * MILLISECOND // thresholds.responses_per_second
+        self._interval = SECOND // thresholds.responses_per_second
         self.commits = thresholds.commits
         self.until = -_BURST
         """The time before which busy consumers are not polled."""

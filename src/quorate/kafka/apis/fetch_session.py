@@ -13,7 +13,8 @@ session with id 0, which the client does not know of, and each request is compar
 
 from typing import TYPE_CHECKING, Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MINUTE
 from quorate.kafka.controller.topics import NAME_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch.request import BY_ID_FROM, PARTITIONS_MAX, FetchPartition, FetchRequest
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 FINAL_EPOCH = -1
 """The session epoch of a request that wants no session, or closes one."""
-_EVICTION_TIME = 120_000 * MILLISECOND
+_EVICTION_TIME = 2 * MINUTE
 """The idle time after which a session may be evicted (``min.incremental.fetch.session.eviction.ms``)."""
 _EPOCH_MAX = (1 << 31) - 1
 _PER_CONNECTION = 4

@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.error_response import FORWARDED, controller_error_response, upgrade_request
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, KafkaError, Message
 
-_TIMEOUT: Final = 30_000 * MILLISECOND
+_TIMEOUT: Final = 30 * SECOND
 """The timeout for requests that have none of their own."""
 
 

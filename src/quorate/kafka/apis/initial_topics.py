@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import InitialTopic
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import ControllerClient, MetadataSource
@@ -11,7 +12,7 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
 
-_TIMEOUT = 30_000 * MILLISECOND
+_TIMEOUT = 30 * SECOND
 _RETRY_BACKOFF = 250 * MILLISECOND
 _TEMPORARY = (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER)
 _INTERNAL_REPLICAS = 3

@@ -12,7 +12,7 @@ on the principal: the ACL rules filter the topics around it, which are built for
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
 from quorate.kafka.controller.topics import check_name
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage

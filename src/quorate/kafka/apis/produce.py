@@ -8,7 +8,7 @@ from functools import partial
 from struct import Struct
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.metadata import INTERNAL, add_current_leaders
 from quorate.kafka.apis.produce_batching import SMALL, AppendBatcher

@@ -13,7 +13,8 @@ a distant or slow follower says nothing about the partitions that it does not re
 from collections.abc import Callable, Hashable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.consensus.batching import Batching
 from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.network.request import Request, RequestChannel
@@ -26,7 +27,7 @@ _WINDOW: Final = 100 * MILLISECOND
 """The time over which the rate of appends is measured."""
 _DELAY_PER_QUEUEING: Final = 2
 """A factor of 4 made the batches only a tenth larger, and raised the latency."""
-_FASTEST_LIFETIME: Final = 60_000 * MILLISECOND
+_FASTEST_LIFETIME: Final = 1 * MINUTE
 _STALLED: Final = 100 * MILLISECOND
 """A request that has been in flight for this long waits for a failed replica. It no longer counts as load."""
 _OVERTAKEN: Final = 4

@@ -3,7 +3,7 @@
 In order of precedence, they come from the topic, this broker, all brokers, the configuration file and Kafka's defaults.
 """
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config import definitions
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.config.server import ServerConfig

@@ -12,15 +12,15 @@ alarm doubles the grace period, up to eight times ``GRACE``.
 
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.kafka.metadata.image import MetadataImage
 
 GRACE = 200 * MILLISECOND
 """The time for a broker to reconnect. A live broker reconnects and sends a heartbeat within milliseconds."""
-SILENCE = 2_500 * MILLISECOND
+SILENCE = 2500 * MILLISECOND
 """Longer than the heartbeat interval, so that a broker that can reach this controller is not fenced."""
 _GRACE_MAX = 8 * GRACE
-_GRACE_RESET_TIME = 60_000 * MILLISECOND
+_GRACE_RESET_TIME = 1 * MINUTE
 """The time without a false alarm after which the grace period returns to ``GRACE``."""
 NEVER = -1
 

@@ -8,7 +8,8 @@ is ahead deletes nothing.
 from collections.abc import Collection
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 
 UNKNOWN: Final = -1
 """The cluster's time while only one clock is known. Nothing is that old, so nothing expires."""

@@ -14,7 +14,8 @@ from functools import partial
 from itertools import islice
 from struct import Struct
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.terms import TermHistory
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage

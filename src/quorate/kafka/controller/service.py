@@ -14,7 +14,8 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
@@ -38,7 +39,6 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = logging.getLogger(__name__)
 
-SECOND = 1000 * MILLISECOND
 _SNAPSHOT = bytes(4)
 """The prefix of an entry that is a whole snapshot. It is unambiguous, because a record is never empty."""
 _STALL_TIME = 50 * MILLISECOND

@@ -5,7 +5,8 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.network.purgatory import Purgatory

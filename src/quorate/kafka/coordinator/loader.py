@@ -7,7 +7,8 @@ and then reads up to that offset. The log may be long, so the loader yields to t
 from collections.abc import Callable, Iterator
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.writer import HighWatermarkWaiter
@@ -22,7 +23,7 @@ RECORDS_PER_TURN = 500
 """The number of records to replay before yielding to the event loop."""
 BYTES_PER_TURN = 128 << 10
 """The same limit in bytes, because one record can hold all members of a classic group."""
-RETRY_BACKOFF = 1_000 * MILLISECOND
+RETRY_BACKOFF = 1 * SECOND
 """The delay before the next attempt after an error."""
 _DECOMPRESSED_MAX = 100 << 20
 """The maximum size of a batch after decompression, in bytes."""

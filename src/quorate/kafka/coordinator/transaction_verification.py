@@ -9,7 +9,8 @@ An older producer has already added the partition with AddPartitionsToTxn, so th
 from collections.abc import Callable
 from functools import partial
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
@@ -21,7 +22,7 @@ from quorate.kafka.replication.replica import PartitionReplica
 VERSION = 5
 """The version of AddPartitionsToTxn to send."""
 RETRY_BACKOFF = 20 * MILLISECOND
-RETRY_TIMEOUT = 2_000 * MILLISECOND
+RETRY_TIMEOUT = 2 * SECOND
 """The time for which the leader retries, for example while the coordinator moves or a marker cannot be written."""
 
 _RETRIABLE = (

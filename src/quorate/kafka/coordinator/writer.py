@@ -12,7 +12,8 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.log.partition import LogAppendInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError

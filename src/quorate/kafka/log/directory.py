@@ -6,7 +6,8 @@ from logging import getLogger
 from typing import Any, Final
 
 from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync, Write
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import (
     AWAIT_SYNCS,

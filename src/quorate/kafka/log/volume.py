@@ -14,7 +14,8 @@ from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.common.disk import Done, File, LogDisk, Operation
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.log.tail_cache import TailCache

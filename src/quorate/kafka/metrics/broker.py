@@ -4,8 +4,9 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
 from quorate.common.metrics import Family, Number, counter, gauge, labels
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.coordinator.group.classic.rebalance import (
     COMPLETING_REBALANCE,
     DEAD,
@@ -26,7 +27,7 @@ _QUANTILES: Final = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
 _KINDS: Final = {FETCH_CONSUMER: "FetchConsumer", FETCH_FOLLOWER: "FetchFollower"}
 _STARTING, _RUNNING = 1, 3
 """Values of Kafka's ``BrokerState``."""
-_IDLE_WINDOW_MIN: Final = 1_000 * MILLISECOND
+_IDLE_WINDOW_MIN: Final = 1 * SECOND
 
 _TRAFFIC: Final = (
     ("messagesin", "messages_in", "Records appended by this broker as a leader"),

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader

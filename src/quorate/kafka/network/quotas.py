@@ -8,14 +8,14 @@ including the current, partial one.
 from collections import deque
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, QuotaEntity
 from quorate.kafka.network.request import Request
 
 PRODUCER: Final = "producer_byte_rate"
 CONSUMER: Final = "consumer_byte_rate"
-_SECOND: Final = 1000 * MILLISECOND
 _THROTTLE_MAX: Final = ((1 << 31) - 1) * MILLISECOND
 """The longest throttle time that fits into a response."""
 _CLIENTS_MAX: Final = 10_000
@@ -39,7 +39,7 @@ class ClientQuotaManager:
         self._env = env
         self._image = image
         self._window_count: int = config.get("quota.window.num")
-        self._window: int = config.get("quota.window.size.seconds") * _SECOND
+        self._window: int = config.get("quota.window.size.seconds") * SECOND
         self._rates: dict[tuple[str, str, str], _Rate] = {}
         """The rates by quota, user and client id. Clients that share a quota share its rate."""
         self._cache: dict[tuple[str, str, str], _Rate | None] = {}
@@ -68,7 +68,7 @@ class ClientQuotaManager:
         missing = self._window_count - 1 - elapsed // self._window
         elapsed += max(missing, 0) * self._window
         total = sum(window[1] for window in windows)
-        return min(max(int(total / rate.limit * _SECOND) - elapsed, 0), _THROTTLE_MAX)
+        return min(max(int(total / rate.limit * SECOND) - elapsed, 0), _THROTTLE_MAX)
 
     def unrecord(self, quota: str, request: Request, size: int) -> None:
         """Take back bytes that were recorded but not sent."""

@@ -12,7 +12,8 @@ from hashlib import new, pbkdf2_hmac
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Timer
+from quorate.common.environment import Connection, Environment, Handler, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.network.network_client import SASL_CORRELATION_ID, NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
@@ -21,7 +22,7 @@ from quorate.kafka.security.login import REAUTHENTICATION_INTERVAL_MIN, SCRAM_HA
 log = getLogger(__name__)
 
 _RESPONSE_MAX_BYTES: Final = 1 << 20
-_MIN_TIMEOUT: Final = 3_000 * MILLISECOND
+_MIN_TIMEOUT: Final = 3 * SECOND
 """The minimum timeout for authentication. The server has accepted the connection, but may be busy and slow to
 compute.
 """

@@ -17,7 +17,8 @@ from functools import partial
 from logging import getLogger
 from typing import Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.security import BEARER
 from quorate.kafka.config.server import Listener, ServerConfig

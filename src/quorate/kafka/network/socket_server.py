@@ -16,8 +16,9 @@ from collections.abc import Callable
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
 from quorate.common.internal_errors import Watchdog
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.connection_quotas import ConnectionQuotas
@@ -36,11 +37,11 @@ IN_FLIGHT_MAX = 64
 """The maximum number of Produce requests of one connection that wait for replication at the same time."""
 _BUFFERED_MAX = 512 << 20
 """The limit on the total bytes of incomplete requests, unless ``queued.max.request.bytes`` is positive."""
-STALL_TIMEOUT = 60_000 * MILLISECOND
+STALL_TIMEOUT = 1 * MINUTE
 """A client is disconnected if an incomplete request, or the sending of a response, makes no progress for this long."""
-_IDLE_CHECK_MIN, _IDLE_CHECK_MAX = 100 * MILLISECOND, 10_000 * MILLISECOND
+_IDLE_CHECK_MIN, _IDLE_CHECK_MAX = 100 * MILLISECOND, 10 * SECOND
 """The bounds of the interval between idle checks, which is a quarter of ``connections.max.idle.ms``."""
-_REBALANCE_TIMEOUT = 300_000 * MILLISECOND
+_REBALANCE_TIMEOUT = 5 * MINUTE
 """The default of ``max.poll.interval.ms``. JoinGroup and SyncGroup may wait this long for other members."""
 
 

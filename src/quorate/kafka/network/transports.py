@@ -5,7 +5,8 @@ from functools import partial
 from logging import INFO, WARNING, getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler
+from quorate.common.environment import Connection, Environment, Handler
+from quorate.common.time_units import MINUTE
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.network.sasl_client import SaslClientAuthenticator
@@ -13,7 +14,7 @@ from quorate.kafka.security.login import Login
 
 log = getLogger(__name__)
 
-_REPORT_INTERVAL: Final = 60_000 * MILLISECOND
+_REPORT_INTERVAL: Final = 1 * MINUTE
 """The failures of an address are counted for this long. The first with each reason is logged."""
 _PERSISTENT: Final = 5
 """A failure that occurs this often is logged again as a warning. Fewer are normal when a node restarts."""

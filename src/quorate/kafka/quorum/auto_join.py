@@ -7,15 +7,16 @@ or its machine.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import SECOND
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
 
-_TIMEOUT = 30_000 * MILLISECOND
-_RETRY_BACKOFF = 1_000 * MILLISECOND
+_TIMEOUT = 30 * SECOND
+_RETRY_BACKOFF = 1 * SECOND
 
 
 class AutoJoiner:

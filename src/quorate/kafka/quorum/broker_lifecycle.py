@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.cluster_clock import UNKNOWN
 from quorate.kafka.metadata.image import Endpoint, MetadataDelta, MetadataImage
@@ -22,10 +23,10 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 log = getLogger(__name__)
 
 _BACKOFF_MIN = 50 * MILLISECOND
-_BACKOFF_MAX = 1_000 * MILLISECOND
+_BACKOFF_MAX = 1 * SECOND
 """The bounds of the exponential backoff between failed attempts."""
 _SKEW_MAX_MS = 60_000
-_SKEW_WARNING_DELAY = 30_000 * MILLISECOND
+_SKEW_WARNING_DELAY = 30 * SECOND
 """The broker warns when its clock has differed from the cluster's by more than ``_SKEW_MAX_MS`` for this long."""
 _FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)

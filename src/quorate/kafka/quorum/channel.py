@@ -7,7 +7,8 @@ turn. It stays with the first that does not respond with NOT_CONTROLLER.
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.network.network_client import NodeConnection
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 _RETRY_BACKOFF = 20 * MILLISECOND
 """The delay before a request that no controller accepted is retried. A new leader ends the delay early."""
 
-_RESPONSE_TIMEOUT = 5_000 * MILLISECOND
+_RESPONSE_TIMEOUT = 5 * SECOND
 """The time without a response after which a controller counts as dead, and the next one is tried."""
 
 _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_PARTITION, Api.ALLOCATE_PRODUCER_IDS))

@@ -22,7 +22,8 @@ from collections.abc import Callable, Mapping
 from logging import getLogger
 
 from quorate.common.disk import Disk, Remove, Write
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller.metadata_fetch import KRAFT_SNAPSHOT, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
@@ -35,7 +36,7 @@ log = getLogger(__name__)
 
 IMPORTED = "imported"
 """A file next to the journal. It only saves work, so it is not synced."""
-_RESPONSE_TIMEOUT = 2_000 * MILLISECOND
+_RESPONSE_TIMEOUT = 2 * SECOND
 _RETRY_BACKOFF = 50 * MILLISECOND
 
 SnapshotCallback = Callable[[bytes], None]

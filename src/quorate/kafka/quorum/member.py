@@ -9,7 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from quorate.common.disk import Disk
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import REJOINED, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 FOLDER = f"{kraft_import.FOLDER}/quorate"
 """The directory of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
-_SUSPICION_TIME = 1_000 * MILLISECOND
+_SUSPICION_TIME = 1 * SECOND
 _SEGMENT_BYTES = 8 << 20
 _PREALLOCATE = 1 << 20
 _SNAPSHOT_BYTES = 8 << 20

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
 from quorate.kafka.controller.versions import VERSIONS
@@ -23,12 +24,12 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _WAIT_MS = 1_000
-_RESPONSE_TIMEOUT = 3_000 * MILLISECOND
-_LEADERLESS_MAX = 1_000 * MILLISECOND
+_RESPONSE_TIMEOUT = 3 * SECOND
+_LEADERLESS_MAX = 1 * SECOND
 """The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
 _RETRY_BACKOFF = 50 * MILLISECOND
 """The delay before the next controller is tried."""
-_CATCH_UP_MAX = 1_000 * MILLISECOND
+_CATCH_UP_MAX = 1 * SECOND
 """The longest time for which the response to a forwarded request waits until this broker has seen the change."""
 _BEYOND_THE_END = (1 << 63) - 1
 

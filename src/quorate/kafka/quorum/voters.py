@@ -6,7 +6,7 @@ The requests use Raft's terms. Here they apply to the controllers' Paxos group.
 from collections.abc import Callable
 
 from quorate.common.address import split_host_port
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
@@ -21,7 +21,7 @@ GROUP = 1
 DIRECTORY = "directory"
 """The key under which an added member stores the id of its metadata directory, next to its address."""
 _UNKNOWN = bytes(16)
-_TIMEOUT = 30_000 * MILLISECOND
+_TIMEOUT = 30 * SECOND
 _MEMBER_BITS = 16
 """The number of low bits of a ballot that identify the member."""
 

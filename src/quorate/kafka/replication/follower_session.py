@@ -13,7 +13,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.reader import SCARCE_FILES_MAX, FileSlice

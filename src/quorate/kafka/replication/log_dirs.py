@@ -14,7 +14,8 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import Final, Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.file_names import METADATA
@@ -33,8 +34,8 @@ log = getLogger(__name__)
 
 Key = tuple[str, int]
 
-_TIMEOUT: Final = 30_000 * MILLISECOND
-_RETRY_BACKOFF: Final = 1_000 * MILLISECOND
+_TIMEOUT: Final = 30 * SECOND
+_RETRY_BACKOFF: Final = 1 * SECOND
 _REPLACED: Final = "its log directory was replaced or removed"
 _EPOCH_MARGIN: Final = 10_000
 """An allowance for leader epochs that have no records, but that clients and transaction markers may carry."""

@@ -10,7 +10,8 @@ from functools import partial
 from logging import getLogger
 from typing import NamedTuple, Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
 from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.metadata.image import MetadataImage

@@ -12,7 +12,8 @@ from itertools import islice
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.bounds import check_offset

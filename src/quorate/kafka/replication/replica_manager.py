@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.topic_configs import TopicSettings
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
@@ -25,7 +26,7 @@ from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
 
-_ALTER_TIMEOUT = 30_000 * MILLISECOND
+_ALTER_TIMEOUT = 30 * SECOND
 _SETTLE_POLL = 50 * MILLISECOND
 _PROPOSALS_PER_REQUEST = 500
 """The controller decides a request in one turn of its event loop."""

@@ -13,10 +13,11 @@ the same leader epochs for other records. So such a log leads only if no other k
 
 from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.replication.contract import BrokerEpochLookup, ReplicaLog
 
-TIMEOUT: Final = 5_000_000_000
+TIMEOUT: Final = 5 * SECOND
 """Nanoseconds that a leader waits for absent replicas, unless it knows that it has lost records."""
 
 

@@ -2,9 +2,9 @@
 
 from typing import Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 
-REAUTHENTICATION_INTERVAL_MIN: Final = 1000 * MILLISECOND
+REAUTHENTICATION_INTERVAL_MIN: Final = 1 * SECOND
 """A connection may re-authenticate at most this often, as in Kafka's ``KafkaChannel``."""
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 """The hash function of each SCRAM mechanism."""

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from quorate import builds
 from quorate.common import internal_errors
 from quorate.common.address import is_host_port
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
@@ -48,7 +48,7 @@ PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
 """The last segment of the path that exposes all data."""
 STATUS = f"{PREFIX}status"
-_CHANGE_TIMEOUT = 30_000 * MILLISECOND
+_CHANGE_TIMEOUT = 30 * SECOND
 _DAY_MS = 86_400_000
 
 

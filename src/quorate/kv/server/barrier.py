@@ -4,9 +4,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 
-HOLD_TIMEOUT: Final = 7_000 * MILLISECOND
+HOLD_TIMEOUT: Final = 7 * SECOND
 """The time that a request waits for a leader (Consul's ``rpc_hold_timeout``)."""
 RETRY_DELAY: Final = 50 * MILLISECOND
 """The delay between two attempts while there is no leader."""

@@ -7,10 +7,10 @@ expires early, and each leader change delays an expiry by at most one full TTL.
 from heapq import heapify, heappop, heappush
 from typing import Final
 
+from quorate.common.time_units import MILLISECOND
 from quorate.kv.protocol import commands
 from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, KvStateMachine, Timed
 
-_MS: Final = 1_000_000
 _DUE_MAX: Final = 1000
 """The number of entries that one call of ``due`` handles, which bounds the work of one command."""
 _START_MAX: Final = 5000
@@ -68,7 +68,7 @@ class ExpiryTracker:
         begun = self._begun
         for _ in range(min(len(begun), _START_MAX)):
             item, ms = begun.popitem()
-            self._set(item, now + ms * _MS)
+            self._set(item, now + ms * MILLISECOND)
 
     def _set(self, item: Timed, deadline: int) -> None:
         self._deadlines[item] = self._queued[item] = deadline
@@ -80,7 +80,7 @@ class ExpiryTracker:
         if session is not None and session.ttl_ms:
             item = (SESSION, id_)
             if item not in self._proposed:
-                self._deadlines[item] = now + session.ttl_ms * _MS
+                self._deadlines[item] = now + session.ttl_ms * MILLISECOND
 
     def keep_alive(self, now: int, id_: int) -> bool:
         """Renew a lease or session. Return False if it does not exist or its expiry has been proposed."""
@@ -91,7 +91,7 @@ class ExpiryTracker:
                 if item in self._proposed:
                     return False
                 if found.ttl_ms:
-                    self._deadlines[item] = now + found.ttl_ms * _MS
+                    self._deadlines[item] = now + found.ttl_ms * MILLISECOND
                 return True
         return False
 

@@ -12,7 +12,8 @@ from typing import Any
 
 from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.common.environment import BaseHandler, Connection, Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.kv.protocol import coordinator_auth, wire
 from quorate.kv.server.barrier import HOLD_TIMEOUT, RETRY_DELAY
@@ -20,7 +21,7 @@ from quorate.kv.server.service import KvService
 
 OUTCOME_UNKNOWN = "rpc error making call: leadership lost while committing log"
 """Consul's text for a write that may or may not be applied."""
-TIMEOUT = 10_000 * MILLISECOND
+TIMEOUT = 10 * SECOND
 _SWEEP = 250 * MILLISECOND
 """The interval between checks for overdue responses, in nanoseconds."""
 _CONNECT_MS = 2_000

@@ -7,7 +7,8 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.net.http.server_state import IDLE_MS
 

@@ -3,8 +3,9 @@
 from functools import partial
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
 from quorate.common.internal_errors import Watchdog
+from quorate.common.time_units import MILLISECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.fast_parser import HeadCache
 from quorate.net.http.message import OversizeHandler, Pending, Router, error_response, http_date

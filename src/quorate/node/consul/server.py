@@ -12,7 +12,8 @@ from functools import partial
 from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
-from quorate.common.environment import MILLISECOND, Listener, Timer
+from quorate.common.environment import Listener, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
@@ -51,7 +52,7 @@ log = logging.getLogger(__name__)
 
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
-_RETIRE_AFTER: Final = 10_000 * MILLISECOND
+_RETIRE_AFTER: Final = 10 * SECOND
 """The time for which the store of a removed server keeps running, so that the requests that it holds time out."""
 _NO_QUORUM_AFTER_MS: Final = 15_000
 _CONSULS_DATA: Final = ("raft.db", "wal", "snapshots")

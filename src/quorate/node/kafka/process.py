@@ -12,7 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from quorate import builds
-from quorate.common.environment import MILLISECOND, Environment, Listener
+from quorate.common.environment import Environment, Listener
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports

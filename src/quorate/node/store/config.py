@@ -62,7 +62,7 @@ from typing import Final, NamedTuple
 from quorate.cluster.services import SERVICES
 from quorate.common import toml
 from quorate.common.address import is_host_port, split_host_port
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consensus.paxos.settings import default_heartbeat

@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any
 
 from quorate.common.address import split_host_port
-from quorate.common.environment import MILLISECOND, Environment, Listener
+from quorate.common.environment import Environment, Listener
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings

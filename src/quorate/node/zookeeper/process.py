@@ -11,8 +11,8 @@ from functools import partial
 
 from quorate.common import properties
 from quorate.common.disk import Disk
-from quorate.common.environment import MILLISECOND
 from quorate.common.histogram import Histogram
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.watermark import Watermark
 from quorate.consensus.zab.configuration import WILDCARD, Address
 from quorate.consensus.zab.listeners import Listeners

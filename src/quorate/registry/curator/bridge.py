@@ -29,7 +29,7 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.net.http import json_body
 from quorate.net.time_slicing import in_steps
 from quorate.registry.curator.ensemble import Ensemble
@@ -55,8 +55,8 @@ from quorate.zookeeper.protocol.constants import Code
 log = logging.getLogger(__name__)
 
 _MARKER: Final = ("registry", "quorate")
-_REMOVAL_DELAY: Final = 1000 * MILLISECOND
-_FOREIGN_HOLD: Final = 600_000 * MILLISECOND
+_REMOVAL_DELAY: Final = 1 * SECOND
+_FOREIGN_HOLD: Final = 10 * MINUTE
 """The time for which a service stays withheld after its last foreign znode. Providers may be restarting."""
 _BATCH_INTERVAL: Final = 50 * MILLISECOND
 """The minimum time between two batches of new znodes."""

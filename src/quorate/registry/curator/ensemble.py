@@ -4,7 +4,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.curator.tree_cache import BatchListener, TreeCache
 from quorate.zookeeper.client import Client, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.protocol.constants import Event, KeeperState
@@ -95,7 +96,7 @@ class Ensemble:
     def _give_up(self) -> None:
         """Abandon the session. An emptied or restored ensemble rejects a session that has seen a higher zxid."""
         if self._stopped is None and not self.cache.connected and self._env.now() - self._lost >= _RECONNECT_TIMEOUT:
-            seconds = _RECONNECT_TIMEOUT // (1000 * MILLISECOND)
+            seconds = _RECONNECT_TIMEOUT // SECOND
             log.warning("the ensemble has not responded for %d s: trying a new session", seconds)
             self.client.session.forget()
 

@@ -6,15 +6,16 @@ from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
 from quorate.common.address import names_this_machine
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.go_duration import format_duration
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.health.grpc import ALPN, GrpcCheck, PingCheck
 from quorate.registry.health.http import HttpCheck
 from quorate.registry.state.hosts import LOCALHOST
 from quorate.registry.state.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 
 KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
-_START_JITTER: Final = 1000 * MILLISECOND
+_START_JITTER: Final = 1 * SECOND
 """The first run has a random delay of up to this time, because many checks may be registered at once."""
 _INTERVAL_MIN_MS: Final = 100
 _TIMEOUT_MS: Final = 10_000

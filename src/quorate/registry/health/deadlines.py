@@ -4,7 +4,8 @@ import heapq
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 
 _TICK_INTERVAL = 250 * MILLISECOND
 """While there are deadlines, the timer fires at least this often, to detect pauses of the process."""

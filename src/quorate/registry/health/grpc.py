@@ -7,7 +7,8 @@ the response headers and trailers are ignored.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND
 
 ALPN: Final = "h2"
 """The protocol to offer over TLS. gRPC servers close a connection that does not negotiate it (RFC 9113, 3.2)."""

@@ -7,7 +7,8 @@ from string import punctuation
 from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.net.http.client import Exchange
 from quorate.registry.state.records import CRITICAL, PASSING, WARNING
 

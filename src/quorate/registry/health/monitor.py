@@ -13,7 +13,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.time_slicing import in_steps
 from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
@@ -31,7 +31,7 @@ _AGENT_FAILED: Final = "Agent not live or unreachable"
 """Consul's output for a critical ``serfHealth``."""
 _ELECTION_GRACE: Final = 400 * MILLISECOND
 """A new leader expires nothing for this time, in which the heartbeats that the election has delayed arrive."""
-_OUTAGE: Final = 2000 * MILLISECOND
+_OUTAGE: Final = 2 * SECOND
 """After this time without a leader, clients may have given up a heartbeat, so all TTLs start again."""
 _BACKOFF_LEASES: Final = 4
 """After an outage, a Eureka lease gets the outage's length in addition, but at most this many times its duration.
@@ -42,7 +42,7 @@ five leases, if a lease has two intervals or more.
 _UNKNOWN_OUTAGE: Final = 1 << 62
 """A member cannot know how long the others had no leader before its start."""
 _RETRY_DELAY: Final = 200 * MILLISECOND
-_PRESERVED_INTERVAL: Final = 1000 * MILLISECOND
+_PRESERVED_INTERVAL: Final = 1 * SECOND
 """The interval at which a lease that self-preservation keeps is checked again."""
 _IN_FLIGHT_MAX: Final = 500
 

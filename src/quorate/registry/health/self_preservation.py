@@ -7,10 +7,10 @@ most 15 % of all leases. A registry with few leases therefore evicts none, as in
 from collections.abc import Hashable
 from typing import Final, Generic, TypeVar
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MINUTE
 
 _PERCENT: Final = 15
-_MINUTE: Final = 60_000 * MILLISECOND
 
 Lease = TypeVar("Lease", bound=Hashable)
 
@@ -43,7 +43,7 @@ class SelfPreservation(Generic[Lease]):
             self._leases[lease] = True
             self._overdue += 1
         now = self._env.now()
-        while self._ended and (oldest := next(iter(self._ended.items())))[1] <= now - _MINUTE:
+        while self._ended and (oldest := next(iter(self._ended.items())))[1] <= now - MINUTE:
             del self._ended[oldest[0]]
         ended = len(self._ended)
         return (self._overdue + ended) * 100 <= (len(self._leases) + ended) * _PERCENT

@@ -10,7 +10,8 @@ from hashlib import blake2b
 from typing import Final
 
 from quorate.common.address import is_loopback
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.state.hosts import LOCALHOST, canonical_host
 from quorate.registry.state.records import Instance, Record
 from quorate.registry.state.replica import CatalogReplica
@@ -20,7 +21,7 @@ from quorate.registry.state.transaction import Transaction
 log = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 500 * MILLISECOND
-_FAILED_AFTER: Final = 2000 * MILLISECOND
+_FAILED_AFTER: Final = 2 * SECOND
 """The time without a connection to the leader after which other members take over a member's checks."""
 
 Reachable = Callable[[], Mapping[str, str]]

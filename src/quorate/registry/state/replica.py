@@ -13,7 +13,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.results import unpack_result
 from quorate.kv.protocol.rows import PUT, Row, RowOperation, change_rows_body

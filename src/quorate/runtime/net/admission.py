@@ -8,13 +8,13 @@ import resource
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.net.limits import AddressLimiter
 from quorate.runtime.process import file_limits
 
 _log = logging.getLogger(__name__)
 
-_LOG_INTERVAL: Final = 10_000 * MILLISECOND
+_LOG_INTERVAL: Final = 10 * SECOND
 """The minimum interval between log lines about rejected connections."""
 
 

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Handler, next_multiple
+from quorate.common.environment import Handler, next_multiple
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error

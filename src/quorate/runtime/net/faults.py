@@ -25,7 +25,8 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorate.common.disk import File
-from quorate.common.environment import MILLISECOND, Connection, Handler
+from quorate.common.environment import Connection, Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
 from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, confirm, crash_if_due, refund

@@ -4,7 +4,7 @@ import logging
 from http.client import HTTPException
 from urllib.request import urlopen
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.worker import Worker
@@ -13,7 +13,7 @@ _log = logging.getLogger(__name__)
 
 _TIMEOUT_S = 10.0
 _SIZE_MAX = 1 << 20
-_PAUSE = 10_000 * MILLISECOND
+_PAUSE = 10 * SECOND
 """The minimum interval between two reads, and the retry delay after a failure."""
 
 

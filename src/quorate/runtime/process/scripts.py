@@ -10,7 +10,7 @@ import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 
 NOT_RUN = -1
 """The exit status of a program that could not be started. The output then contains the reason."""

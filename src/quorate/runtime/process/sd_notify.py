@@ -8,13 +8,13 @@ import os
 import socket
 
 from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MICROSECOND
 
 SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
 FAULTS = "QUORATE_FAULTS"
 """Quorate's own variable: a descriptor for injected faults, a space, and their first state (``runtime.net.faults``)."""
 _WATCHDOG_PID = "WATCHDOG_PID"
-_MICROSECOND = 1_000
 ELECTING = "electing"
 """The role of a member that is not serving clients yet."""
 
@@ -37,7 +37,7 @@ class ServiceManager:
         microseconds = environment.pop(WATCHDOG, "")
         if environment.pop(_WATCHDOG_PID, str(os.getpid())) == str(os.getpid()) and microseconds.isdigit():
             # Report twice as often as required, because a report may be late.
-            self._pause = int(microseconds) * _MICROSECOND // 2
+            self._pause = int(microseconds) * MICROSECOND // 2
             self._beat()
 
     def role(self, role: str) -> None:

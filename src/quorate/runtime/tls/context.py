@@ -11,13 +11,14 @@ from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Any, Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
 
 _log = logging.getLogger(__name__)
 
-_POLL_INTERVAL = 1000 * MILLISECOND
+_POLL_INTERVAL = 1 * SECOND
 _HOSTS = ("DNS", "IP Address")
 """The kinds of subject alternative names that identify a host."""
 _MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}

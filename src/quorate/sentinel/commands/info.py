@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 import quorate
 from quorate.common import internal_errors
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN
 from quorate.sentinel.server.connection import SentinelServer
 
@@ -45,7 +45,7 @@ def _none(names: Iterable[str]) -> Lines:
 
 def _server(server: SentinelServer) -> Lines:
     env, process, config = server.env, server.process, server.config
-    uptime = (env.now() - server.started) // (1000 * MILLISECOND)
+    uptime = (env.now() - server.started) // SECOND
     return {
         "redis_version": VERSION,
         "quorate_version": quorate.__version__,  # Other Quorate sentinels recognize us by this field.
@@ -132,7 +132,7 @@ def _sentinel(server: SentinelServer) -> Lines:
     monitor = server.monitor
     scripts = server.process.scripts
     tilt = monitor.tilt
-    since = (server.env.now() - tilt.at) // (1000 * MILLISECOND) if tilt.active else -1
+    since = (server.env.now() - tilt.at) // SECOND if tilt.active else -1
     lines: Lines = {
         "sentinel_masters": len(monitor.masters),
         "sentinel_tilt": int(tilt.active),

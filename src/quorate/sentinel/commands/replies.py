@@ -3,7 +3,7 @@
 The fields and their order are those of Redis Sentinel, because some clients count them.
 """
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.instances import (
     FAILOVER_STATES,
@@ -107,7 +107,7 @@ def format_address(host: str, port: int) -> str:
 def client_line(client: Client) -> str:
     """Return a client's line for CLIENT LIST. The fields for Redis's internal buffer parts are 0."""
     now = client.server.env.now()
-    second = 1000 * MILLISECOND
+    second = 1 * SECOND
     subscribed = bool(client.channels or client.patterns)
     tracking = client.tracking
     flags = "P" * subscribed

@@ -24,7 +24,8 @@ from collections.abc import Callable
 from typing import Protocol
 from zlib import crc32
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -45,18 +46,18 @@ disks.
 """
 _DOUBLINGS_MAX = 5
 JITTER = 5 * MILLISECOND
-VOTE_TIMEOUT = 1000 * MILLISECOND
+VOTE_TIMEOUT = 1 * SECOND
 """The time for which a candidate waits for votes."""
 FORCED_VOTE_TIMEOUT = 500 * MILLISECOND
-REQUEST_LIFETIME = 15_000 * MILLISECOND
+REQUEST_LIFETIME = 15 * SECOND
 """The time after SENTINEL FAILOVER in which a lost election is repeated."""
 EPOCH_LEAP = (1000, 100_000)
 RETRY_MIN, RETRY_MAX = 20, 300
 """The range of the delay before the next attempt after a lost election, in milliseconds."""
-VOTE_GRACE = 1000 * MILLISECOND
+VOTE_GRACE = 1 * SECOND
 """The time for which a vote stays binding if its candidate is unreachable or reports no failover."""
 RECHECK_INTERVAL = 50 * MILLISECOND
-SETTLING_PERIOD = 10_000 * MILLISECOND
+SETTLING_PERIOD = 10 * SECOND
 """The time after a switch in which this sentinel does not vote against a new master that it sees as healthy.
 
 Redis Sentinel can consider the new master down, because it connects late and counts replies about the old master.

@@ -6,7 +6,8 @@ epoch at the limit. The bound therefore follows the clock, and grows faster than
 
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MINUTE
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import Master
@@ -18,7 +19,7 @@ _PER_MILLISECOND = 1000
 """The growth of the bound: five times the largest ``election.EPOCH_LEAP`` per ``election.FORCED_VOTE_TIMEOUT``."""
 _BOUND_MIN = 1 << 32
 """The headroom for legitimate epochs on a host whose clock was never set."""
-_WARNING_INTERVAL = 60_000 * MILLISECOND
+_WARNING_INTERVAL = 1 * MINUTE
 
 
 def highest_epoch(wall_ms: int) -> int:

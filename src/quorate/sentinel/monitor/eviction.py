@@ -7,14 +7,15 @@ sentinels, so it cannot elect its own leader.
 
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, Master, RedisReplica
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
-CHECK_INTERVAL = 1000 * MILLISECOND
+CHECK_INTERVAL = 1 * SECOND
 
 
 class Eviction:

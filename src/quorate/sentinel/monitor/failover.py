@@ -17,7 +17,7 @@ Differences from Redis Sentinel:
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -55,10 +55,10 @@ INFO_REFRESH_TIMEOUT = 200
 POLL_MIN, POLL_MAX = 10, 1000
 """The range of the INFO interval while a change is expected, in milliseconds."""
 ANNOUNCE_WITHIN = 50 * MILLISECOND
-MANUAL_PROMOTION_TIMEOUT = 8000 * MILLISECOND
+MANUAL_PROMOTION_TIMEOUT = 8 * SECOND
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 RETRY_FIRST_MS = 1000
-FIRST_ATTEMPT_WINDOW = 2000 * MILLISECOND
+FIRST_ATTEMPT_WINDOW = 2 * SECOND
 """The time after ODOWN in which Redis Sentinel makes its first selection."""
 
 

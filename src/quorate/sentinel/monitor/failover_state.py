@@ -2,7 +2,8 @@
 
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -38,7 +39,7 @@ class FailoverState:
             if self._tilt.beat():
                 action()
             else:
-                self.step_at(self._env.now() + 1000 * MILLISECOND, action)
+                self.step_at(self._env.now() + SECOND, action)
 
         self.timer = self._env.call_at(when, fire)
 

@@ -15,7 +15,7 @@ evaluated on arrival.
 
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import (

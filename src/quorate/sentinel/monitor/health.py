@@ -5,7 +5,7 @@ The rules that choose the new master are not repeated here: the assessment asks 
 
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.sentinel.monitor.instances import S_DOWN, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.services import Services
@@ -14,9 +14,9 @@ from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle
 NO_QUORUM, NO_LEADER, NO_SET, NO_REPLICA = "no-quorum", "no-leader", "no-set", "no-replica"
 NO_REPLICATION = "no-replication"
 UNUSABLE_MASTER, TILT, STORAGE, DELAYED = "unusable-master", "tilt", "storage", "delayed"
-DELAY_MAX = 5000 * MILLISECOND
+DELAY_MAX = 5 * SECOND
 """The longest delay of a failover that counts as normal."""
-DETACHED_MAX = 60_000 * MILLISECOND
+DETACHED_MAX = 1 * MINUTE
 """The longest time without a link to a working master that counts as normal."""
 
 

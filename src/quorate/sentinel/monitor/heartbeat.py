@@ -12,7 +12,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.failure_detector import SdownDetector, SdownListener
 from quorate.sentinel.monitor.instances import (

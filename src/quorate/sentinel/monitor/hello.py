@@ -5,7 +5,8 @@ view of the master. Every two seconds, each sentinel publishes one on ``__sentin
 and the other sentinels. The configuration with the highest epoch wins everywhere.
 """
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import master_of
 from quorate.sentinel.monitor.instances import Instance, Master

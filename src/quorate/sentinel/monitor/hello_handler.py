@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from logging import getLogger
 
 from quorate.common.address import is_address
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MINUTE
 from quorate.sentinel.config.identifiers import is_host, is_run_id
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.instances import Master, Sentinel
@@ -19,7 +19,7 @@ from quorate.sentinel.monitor.topology import Topology
 log = getLogger(__name__)
 
 HELLO_CACHE_MAX = 20_000
-_WARNING_INTERVAL = 60_000 * MILLISECOND
+_WARNING_INTERVAL = 1 * MINUTE
 
 
 class HelloHandler:

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE
 from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST
@@ -49,9 +49,9 @@ log = getLogger(__name__)
 
 LOADING_INFO_PERIOD = 200
 """The INFO period of a server that is still loading its data, in milliseconds."""
-SWITCH_WINDOW = 1000 * MILLISECOND
+SWITCH_WINDOW = 1 * SECOND
 """A server that connects later than this after a switch did not take part in it."""
-FENCE_DURATION_MAX = 3000 * MILLISECOND
+FENCE_DURATION_MAX = 3 * SECOND
 """The time within which a leader that has detached a server has finished or aborted."""
 CONVERT_AFTER = 4
 """The publish-periods for which a replica may report the master role before it is converted."""

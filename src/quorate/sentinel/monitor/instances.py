@@ -5,7 +5,7 @@ nanoseconds of ``Environment.now()``, and names that end in ``_ms`` are duration
 unknown. ``commands.replies`` formats the fields for SENTINEL MASTERS, REPLICAS and SENTINELS.
 """
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import MasterConfig
 from quorate.sentinel.monitor.links import Link
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver

@@ -15,7 +15,8 @@ from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from quorate.common.address import is_address
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
@@ -30,7 +31,7 @@ HELLOS_PENDING_MAX = 3
 UNSENT_MAX = 1 << 20
 """The limit on bytes that the peer leaves unread. Beyond it, the connection is aborted."""
 
-STABLE_AFTER = 1000 * MILLISECOND
+STABLE_AFTER = 1 * SECOND
 """A connection that closes sooner than this counts as a failure, and delays the next attempt."""
 
 LOOKUP_GRACE = 20 * MILLISECOND

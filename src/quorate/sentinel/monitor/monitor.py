@@ -9,7 +9,8 @@ calls its ``reply`` callback once, possibly before it returns.
 
 from collections.abc import Callable, Sequence
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.net.time_slicing import in_steps
 from quorate.sentinel.config.model import STRICT_USER, MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.agreement.transport import Agreements

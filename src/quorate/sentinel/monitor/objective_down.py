@@ -17,7 +17,8 @@ failover is in progress, and wait.
 
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Master, Sentinel
 from quorate.sentinel.monitor.resolver import Endpoint

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.sentinel.config import model
 from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
@@ -18,7 +19,7 @@ log = getLogger(__name__)
 
 SAVE_DELAY = 50 * MILLISECOND
 """The time for which changes are batched if no caller waits for them."""
-OVERDUE_AFTER = 10_000 * MILLISECOND
+OVERDUE_AFTER = 10 * SECOND
 """The time after which a save that has not ended counts as failed, so that nothing waits for a disk that hangs."""
 
 SaveCallback = Callable[[StorageError | None], None]

@@ -23,7 +23,7 @@ acknowledge once a second, and it needs permissions that minimal ACLs lack.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -55,7 +55,7 @@ REPLY_TIMEOUT_MS = 2000
 """The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
 RECONNECT_TIMEOUT = 200 * MILLISECOND
 """The longest wait for a connection that closed during the handover."""
-REPEAT_WINDOW = 2000 * MILLISECOND
+REPEAT_WINDOW = 2 * SECOND
 """The time after a switch in which a request may repeat the last one. Redis Sentinel is still busy with that one."""
 HELLO_PROPAGATION = 5 * MILLISECOND
 """The delay before the old master's clients are closed. The other sentinels know the new master by then."""

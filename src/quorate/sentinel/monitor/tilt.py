@@ -6,7 +6,8 @@ not start a failover then. In TILT mode, it monitors for 30 seconds without acti
 Every timer calls ``Tilt.beat`` before it acts. A separate timer ensures at least ten calls per second.
 """
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
 

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
 from quorate.common.internal_errors import Watchdog
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.net.time_slicing import TimeSlicer
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
@@ -31,15 +32,14 @@ from quorate.sentinel.server.users import Users
 
 log = getLogger(__name__)
 
-SECOND = 1000 * MILLISECOND
 TURN_BYTES = 64 * 1024
 """The reply bytes after which a client yields to other clients."""
 UNREAD_MAX = 32 << 20
 """The hard output limit of a subscriber, in bytes. Beyond it, the subscriber is dropped."""
 UNREAD_LONG_MAX = 8 << 20
 """The soft output limit, in bytes. A subscriber that exceeds it for ``UNREAD_TIME`` is dropped."""
-UNREAD_TIME = 60 * SECOND
-REQUEST_TIME = 60 * SECOND
+UNREAD_TIME = 1 * MINUTE
+REQUEST_TIME = 1 * MINUTE
 """The time for which a request may stay incomplete."""
 
 

@@ -1,11 +1,9 @@
 """The interface from commands to the surrounding process, and the counters for INFO."""
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import StorageError
 from quorate.sentinel.monitor.persistence import SaveCallback
 from quorate.sentinel.server.scripts import ScriptQueue
-
-SECOND = 1000 * MILLISECOND
 
 
 class ServerProcess:

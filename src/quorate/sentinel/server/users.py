@@ -2,13 +2,13 @@
 
 from collections import deque
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import ConfigError
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.protocol.resp import Value
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash, split_rules
 
-ACL_LOG_GROUPING = 60_000 * MILLISECOND
+ACL_LOG_GROUPING = 1 * MINUTE
 """The time within which equal denials are grouped into one log entry."""
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.common.address import join_host_port
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.client_rules import BrokerVersions, broker_versions, choose_version
 from quorate.kafka.network.sasl_client import ClientExchange, authenticate

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from quorate.common.environment import MILLISECOND
 from quorate.common.process_usage import ProcessUsage
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import PeerType, ServerSpec
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase

@@ -10,7 +10,8 @@ from http import HTTPStatus
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.messages import epoch_of
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import CorruptionError, StorageError

@@ -2,13 +2,14 @@
 
 from collections.abc import Callable, Sequence
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.zookeeper.client.requests import CLOSE, Request, WatchedEvent
 from quorate.zookeeper.client.session import MAX_BUFFER, ClientSession, Done
 from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 _BACK_OFF = 20 * MILLISECOND
-_BACK_OFF_MAX = 1000 * MILLISECOND
+_BACK_OFF_MAX = 1 * SECOND
 
 
 def _ignore(_: object) -> None:

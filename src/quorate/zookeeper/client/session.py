@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
 from quorate.common.jute import BOOL, INT, Reader, pack_buffer, pack_string
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.security.digest_md5 import DigestClient
 from quorate.zookeeper.client.requests import HEADER, Reply, Request, WatchedEvent, read_event

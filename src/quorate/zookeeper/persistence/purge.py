@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Sync
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.zookeeper.persistence.compression import GZIP, MAGIC_BYTES, SNAPPY, has_magic
 from quorate.zookeeper.persistence.snapshot import SEAL_END

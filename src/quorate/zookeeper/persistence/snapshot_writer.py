@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Sync, Write
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 
 _log = logging.getLogger(__name__)

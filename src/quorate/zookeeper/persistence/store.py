@@ -22,7 +22,8 @@ from functools import partial
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import QuorateError, StorageError
 from quorate.zookeeper.persistence.compression import PLAIN, compress

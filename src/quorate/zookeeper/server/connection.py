@@ -16,10 +16,11 @@ from logging import getLogger
 from struct import Struct
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import Connection, Environment, Timer
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, write_i32_be, write_i64_be
 from quorate.common.jute import INT
 from quorate.common.mypyc import mypyc_attr
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.net.time_slicing import TimeSlicer
 from quorate.security.digest_md5 import DigestServer
@@ -72,7 +73,7 @@ _LARGE_IDENTITY_BYTES: Final = 256
 
 Every forwarded request carries the identities, so a check after the whole read would be too late.
 """
-HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
+HANDSHAKE_TIMEOUT = 10 * SECOND
 
 _CXID_MASK: Final = 0x7FFFFFFF
 

@@ -12,7 +12,8 @@ from logging import DEBUG, getLogger
 from typing import Final, NamedTuple, cast
 
 from quorate.common.disk import Done
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus import watermark
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
@@ -92,7 +93,7 @@ _APPLY_BYTES = 256 << 10
 PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
 
-_STARTING: Final = 1000 * MILLISECOND
+_STARTING: Final = 1 * SECOND
 """The time after a start in which an election waits for unreachable voters, as Apache's always does."""
 
 _RECONFIG: Final = int(Op.RECONFIG)

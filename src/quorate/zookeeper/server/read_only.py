@@ -9,7 +9,7 @@ transactions that were applied while it was written (docs/decisions/0044).
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.peer import Peer
 from quorate.zookeeper.persistence.store import Recovered

@@ -11,7 +11,7 @@ Timeouts are in milliseconds, as in the protocol. ``now`` and deadlines are in n
 from struct import Struct
 from typing import Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code

@@ -7,8 +7,9 @@ latency is dropped.
 
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
 from quorate.common.histogram import Histogram
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.zookeeper.protocol.txns import created_ms

@@ -6,8 +6,8 @@ from typing import Final
 from tests.mutation.bugs import Bug, Patch
 from tests.mutation.bugs.zab.options import LAGGING_FOLLOWERS
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.zookeeper.run import SIMULATION
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.peer import Peer
 from quorate.zookeeper.server.connection import ClientConnection
 from quorate.zookeeper.server.local_sessions import ClosedSessions

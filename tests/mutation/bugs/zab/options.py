@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from lab.simulation.engine.scheduler import MICROSECOND, MILLISECOND
+from quorate.common.time_units import MICROSECOND, MILLISECOND
 
 SLOW_WRITES: Final = {
     "tick": 50 * MILLISECOND,

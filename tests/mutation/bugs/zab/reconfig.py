@@ -6,10 +6,10 @@ from typing import Final
 
 from tests.mutation.bugs import Bug, Patch
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from lab.simulation.zookeeper.options import GLOBAL_SESSIONS
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.disk import Done, Operation, Remove, Sync
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Configuration, ServerSpec
 from quorate.consensus.zab.leader import Leader, LearnerState
 from quorate.consensus.zab.learner import Learner

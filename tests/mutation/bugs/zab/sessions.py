@@ -8,7 +8,7 @@ from tests.mutation.bugs import Bug, Patch
 from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from lab.simulation.zookeeper.run import SIMULATION
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.messages import Message
 from quorate.zookeeper.persistence import snapshot
 from quorate.zookeeper.protocol.constants import Op

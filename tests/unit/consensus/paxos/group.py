@@ -9,7 +9,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
 
-from lab.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import Clock, RandomStream, Scheduler
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.messages import (
     AdoptLog,
     AppendLog,

@@ -16,6 +16,7 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.environment import Handler, Listener
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import journal, snapshot_transfer, snapshots, wire
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
@@ -40,7 +41,7 @@ from quorate.consensus.paxos.messages import (
     proposer_of,
 )
 from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
+from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.consensus.state_machine import Restorer
 from quorate.errors import RemoteProtocolError
 

@@ -5,11 +5,10 @@ from random import Random
 import pytest
 from tests.unit.consensus.paxos.group import Group
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.messages import Heartbeat, ballot_of
 from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
-
-SECOND = 1000 * MILLISECOND
+from quorate.consensus.paxos.settings import PaxosSettings
 
 
 class Starved(Group):

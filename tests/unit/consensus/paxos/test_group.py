@@ -18,6 +18,7 @@ from tests.unit.consensus.paxos.harness import (
 )
 from tests.unit.consensus.zab.ports import Ports
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import snapshots, wire
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
@@ -32,7 +33,6 @@ from quorate.consensus.paxos.messages import (
     Prepare,
     Probe,
 )
-from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
 from quorate.consensus.terms import Term, TermHistory
 from quorate.errors import RemoteProtocolError

@@ -15,6 +15,7 @@ from tests.unit.consensus.paxos.harness import (
     only,
 )
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.journal import path_of
 from quorate.consensus.paxos.members import PaxosMember, pack
@@ -32,7 +33,6 @@ from quorate.consensus.paxos.messages import (
     ReadReply,
     ReadRequest,
 )
-from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.watermark import DELAY
 from quorate.errors import CorruptionError, LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 

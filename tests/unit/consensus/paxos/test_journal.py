@@ -12,9 +12,10 @@ from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.disk import Remove
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
 from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write

@@ -7,7 +7,8 @@ import pytest
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
-from quorate.common.environment import MILLISECOND, Handler, Listener
+from quorate.common.environment import Handler, Listener
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError, no_key
 from quorate.consensus.paxos.links import Links

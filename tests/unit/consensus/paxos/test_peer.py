@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from tests.unit.consensus.paxos.harness import LEASE, NEW, NEWER, OLD, Solo, commands, configuration, members, only
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
@@ -26,7 +27,7 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings, default_heartbeat
+from quorate.consensus.paxos.settings import PaxosSettings, default_heartbeat
 from quorate.errors import LocalProtocolError, UsageError
 
 TIMEOUT, TURN, GRACE = 300, 50, 3000

@@ -10,8 +10,9 @@ from tests.unit.consensus.paxos.harness import Letters, ManualDisk
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Operation, Rename, Sync, Write
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.group import Group, Limits
 from quorate.consensus.paxos.members import PaxosMember

@@ -9,7 +9,7 @@ immediately unless the member's disk is held. Random faults are covered by tests
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.messages import (

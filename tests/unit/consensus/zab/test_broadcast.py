@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.consensus.zab.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,
@@ -27,8 +27,6 @@ from quorate.consensus.zab.messages import (
 from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE, CONNECT_RETRY_MAX
 from quorate.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-
-SECOND = 1000 * MILLISECOND
 
 
 def leader(voters: int = 3, observers: int = 0) -> Solo:

@@ -14,14 +14,12 @@ from tests.unit.consensus.zab.harness import (
     zxid,
 )
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import parse
 from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, PROMPT_INTERVAL, RESEND_MIN
 from quorate.consensus.zab.messages import Notification, State, Vote
 from quorate.consensus.zab.replica import ZabSettings
-
-SECOND = 1000 * MILLISECOND
 
 
 def notified(solo: Solo, channel: int) -> list[Notification]:

@@ -7,8 +7,9 @@ from tests.support.clock import Clock, ManualTimer
 from tests.support.fake_connection import Line
 from tests.unit.consensus.zab.ports import OPTIONAL, REQUIRED, End, Ports
 
-from quorate.common.environment import MILLISECOND, Handler, Listener
+from quorate.common.environment import Handler, Listener
 from quorate.common.jute import INT
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.election_links import FIRST_OBSERVER_ID, ElectionLinks
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entries, entry, zxid
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address, Configuration
 from quorate.consensus.zab.election import FINALIZE_WAIT
 from quorate.consensus.zab.messages import (

@@ -4,7 +4,8 @@ import pytest
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
-from quorate.common.environment import MILLISECOND, Handler
+from quorate.common.environment import Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.election import RESEND_MAX
 from quorate.consensus.zab.election_links import ElectionLinks

@@ -11,7 +11,7 @@ from tests.unit.kafka.coordinator.group.group_requests import commit, committed,
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
 from lab.simulation.engine.network import ConnectionEnd
-from lab.simulation.engine.scheduler import SECOND
+from quorate.common.time_units import SECOND
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, Message

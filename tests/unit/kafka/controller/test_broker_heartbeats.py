@@ -1,10 +1,8 @@
 """Tests for the grace period of a disconnected broker, which grows after a live broker was wrongly fenced."""
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.kafka.controller.broker_heartbeats import GRACE, BrokerHeartbeatManager
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage
-
-MINUTE = 60_000 * MILLISECOND
 
 
 def make_image() -> MetadataImage:

@@ -7,8 +7,9 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce
 
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Write
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.bootstrap import METADATA_VERSION
 from quorate.kafka.metadata.partition_state import PartitionState

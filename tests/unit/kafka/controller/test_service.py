@@ -6,7 +6,7 @@ from typing import Any
 from tests.support.clock import Clock
 from tests.unit.kafka.controller.metadata_bench import registration, settings
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.terms import TermHistory
 from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.result_builder import SWEEP_MAX

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create, fetch
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
 from quorate.kafka.metadata.image import TOPIC, MetadataImage, TopicImage

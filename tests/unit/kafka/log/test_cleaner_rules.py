@@ -8,7 +8,7 @@ from tests.support.kafka_logs import START_MS, all_records, batch
 from tests.support.raw_batches import framed, record
 from tests.unit.kafka.log.log_bench import Bench, end_transaction, marker, path, produce
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
 from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata
 from quorate.kafka.log.damage import Damage

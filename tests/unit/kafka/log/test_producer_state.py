@@ -8,7 +8,7 @@ from crc32c import crc32c
 from tests.support.kafka_logs import LogBench
 from tests.unit.kafka.log.log_bench import error_of, marker
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.producer_state import (
     EXPIRATION_MS,
     PRODUCERS_RETAINED,

@@ -5,12 +5,11 @@ from typing import Any
 import pytest
 from tests.support.clock import Clock
 
-from quorate.common.environment import MILLISECOND, Connection, Handler
+from quorate.common.environment import Connection, Handler
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, Message, encode_response, read_header
-
-SECOND = 1000 * MILLISECOND
 
 
 class FakeEnvironment(Clock):

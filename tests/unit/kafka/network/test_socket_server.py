@@ -4,7 +4,7 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client, frame
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER

@@ -8,8 +8,9 @@ from tests.unit.kafka.client_requests import batch, values
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.environment import Connection, Handler
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.config.server import Listener, ServerConfig

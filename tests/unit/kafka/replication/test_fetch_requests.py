@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from tests.unit.kafka.replication.broker_bench import Broker, row, stored_batch
 
-from lab.simulation.engine.scheduler import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.replica_fetch import SentRow

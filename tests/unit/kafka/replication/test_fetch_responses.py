@@ -8,8 +8,8 @@ import pytest
 from tests.unit.kafka.client_requests import batch, values
 from tests.unit.kafka.replication.broker_bench import LAG_MS, Broker
 
-from lab.simulation.engine.scheduler import MILLISECOND
 from quorate.common.disk import Write
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.network.request import Request

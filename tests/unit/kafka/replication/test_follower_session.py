@@ -8,7 +8,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce, values
 
-from lab.simulation.engine.scheduler import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.replica_fetch import VERSION

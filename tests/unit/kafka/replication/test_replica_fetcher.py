@@ -8,7 +8,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 from tests.unit.kafka.cluster_operations import log_of, start_cluster
 
-from lab.simulation.engine.scheduler import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.replica_fetch import write_request

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.net.http.client import Exchange
 from quorate.net.http.server_state import IDLE_MS
 

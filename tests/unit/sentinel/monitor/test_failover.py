@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, Bench, Server, change
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import Address
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION

@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, ME, OUTSIDER, Server
 from tests.unit.sentinel.strict_bench import GROUP, Group, StrictBench, saved_state
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError, UsageError
 from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState, Snapshot
 from quorate.sentinel.monitor.agreement import transport

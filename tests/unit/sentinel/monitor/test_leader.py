@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, SETTINGS, Server
 from tests.unit.sentinel.strict_bench import StrictBench, at, can_log_in, member
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import Address
 from quorate.sentinel.monitor.strict import leader
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position

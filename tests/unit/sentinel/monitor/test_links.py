@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, OUTSIDER, Bench, Server, intervals
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.model import Address, KnownSentinel
 from quorate.sentinel.monitor.heartbeat import BATCH_LINKS, BATCH_SPACING

@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, OUTSIDER, Bench, change
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import Address
 from quorate.sentinel.protocol.resp import Value
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.heartbeat import OPENS_PER_TURN
 from quorate.sentinel.monitor.instances import S_DOWN

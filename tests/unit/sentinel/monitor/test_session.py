@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, Server
 from tests.unit.sentinel.strict_bench import StrictBench, can_log_in, member
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.protocol.resp import ReplyError, Value
 

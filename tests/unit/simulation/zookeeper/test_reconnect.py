@@ -4,11 +4,12 @@ import random
 from collections.abc import Callable
 
 from lab.checkers.history import History, Operation
-from lab.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper import options as swarm
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.world import World
+from quorate.common.time_units import MILLISECOND, SECOND
 
 
 def quiet_world(seed: int, **changes: object) -> World:

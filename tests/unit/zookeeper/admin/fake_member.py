@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 
 from quorate.common.process_usage import ProcessUsage
+from quorate.common.time_units import MILLISECOND
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 from quorate.zookeeper.server.status import (
@@ -17,7 +18,6 @@ from quorate.zookeeper.server.status import (
     ZxidDigest,
 )
 
-MS = 1_000_000
 FIRST = 0x100001B3ABA0000
 SECOND = 0x100001B3ABA0001
 WALL = 1795430512829  # 2026-11-23 10:41:52.829 UTC
@@ -26,8 +26,8 @@ WALL = 1795430512829  # 2026-11-23 10:41:52.829 UTC
 def _first_connection() -> ConnectionStats:
     stats = ConnectionStats()
     stats.received = stats.sent = 11
-    stats.record(Op.CREATE, 0x9, 4, 1818220 * MS, 11 * MS)
-    stats.record(Op.GET_DATA, 0xA, 4, 1818227 * MS, 1 * MS, count=10)
+    stats.record(Op.CREATE, 0x9, 4, 1818220 * MILLISECOND, 11 * MILLISECOND)
+    stats.record(Op.GET_DATA, 0xA, 4, 1818227 * MILLISECOND, 1 * MILLISECOND, count=10)
     return stats
 
 
@@ -47,8 +47,8 @@ class Member(MemberView):
         self._stats = ServerStats()
         self._stats.packets_received = 22
         self._stats.packets_sent = 21
-        self._stats.record(1 * MS, update=False, count=8)
-        self._stats.record(11 * MS, update=True)
+        self._stats.record(1 * MILLISECOND, update=False, count=8)
+        self._stats.record(11 * MILLISECOND, update=True)
         self._stats.proposal_size.record(91)
         self._stats.proposal_size.record(48)
         self._stats.ops[Op.CREATE2] = 3

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.client import Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.client.session import OPEN_BYTES_MAX, ClientSession

@@ -4,14 +4,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.constants import Code
 from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
 
-MS = 1_000_000
 TICK = 2000
-TICK_NS = TICK * MS
+TICK_NS = TICK * MILLISECOND
 
 
 def test_an_expiry_is_rounded_up_to_the_next_tick() -> None:
@@ -19,10 +19,10 @@ def test_an_expiry_is_rounded_up_to_the_next_tick() -> None:
     assert tracker.next_expiry() == NEVER
     tracker.add(1, 4000, 0)
     # A time exactly on a tick is also rounded up, as in ExpiryQueue.roundToNextInterval.
-    assert tracker.next_expiry() == 6000 * MS
-    assert tracker.expired(6000 * MS - 1) == []
-    assert tracker.expired(6000 * MS) == [1]
-    assert tracker.expired(60000 * MS) == []
+    assert tracker.next_expiry() == 6000 * MILLISECOND
+    assert tracker.expired(6000 * MILLISECOND - 1) == []
+    assert tracker.expired(6000 * MILLISECOND) == [1]
+    assert tracker.expired(60000 * MILLISECOND) == []
     assert tracker.next_expiry() == NEVER
 
 
@@ -32,19 +32,19 @@ def test_sessions_expire_in_the_order_of_their_ids_and_once() -> None:
         tracker.add(session, 4000, 0)
     tracker.add(2, 8000, 0)
     tracker.add(0x7F, 40000, 0)
-    assert tracker.expired(10000 * MS) == [-3, 1, 2, 5, 9]
-    assert tracker.expired(10000 * MS) == []
-    assert tracker.next_expiry() == 42000 * MS
+    assert tracker.expired(10000 * MILLISECOND) == [-3, 1, 2, 5, 9]
+    assert tracker.expired(10000 * MILLISECOND) == []
+    assert tracker.next_expiry() == 42000 * MILLISECOND
     assert len(tracker) == 6, "expired sessions are known until they are removed"
 
 
 def test_touch_extends_session() -> None:
     tracker = SessionTracker(TICK)
     tracker.add(1, 4000, 0)
-    assert tracker.touch(1, 4000, 3000 * MS)
-    assert tracker.expired(6000 * MS) == []
-    assert tracker.next_expiry() == 8000 * MS
-    assert tracker.expired(8000 * MS) == [1]
+    assert tracker.touch(1, 4000, 3000 * MILLISECOND)
+    assert tracker.expired(6000 * MILLISECOND) == []
+    assert tracker.next_expiry() == 8000 * MILLISECOND
+    assert tracker.expired(8000 * MILLISECOND) == [1]
 
 
 def test_closing_and_unknown_sessions_cannot_be_touched() -> None:
@@ -64,10 +64,10 @@ def test_closing_and_unknown_sessions_cannot_be_touched() -> None:
 def test_adding_a_known_session_touches_it() -> None:
     tracker = SessionTracker(TICK)
     assert tracker.add(1, 4000, 0)
-    assert not tracker.add(1, 20000, 1000 * MS)
+    assert not tracker.add(1, 20000, 1000 * MILLISECOND)
     assert tracker.timeouts() == {1: 20000}
-    assert tracker.expired(20000 * MS) == []
-    assert tracker.expired(22000 * MS) == [1]
+    assert tracker.expired(20000 * MILLISECOND) == []
+    assert tracker.expired(22000 * MILLISECOND) == [1]
 
 
 def test_the_first_origin_owns_a_session_until_another_attaches_it() -> None:
@@ -86,7 +86,7 @@ def test_requests_of_unknown_or_expired_sessions_are_rejected() -> None:
     assert tracker.check(1, 0) == Code.SESSION_EXPIRED
     assert tracker.set_owner(1, 0) == Code.SESSION_EXPIRED
     tracker.add(1, 4000, 0)
-    assert tracker.expired(6000 * MS) == [1]
+    assert tracker.expired(6000 * MILLISECOND) == [1]
     assert tracker.check(1, 0) == Code.SESSION_EXPIRED
     assert tracker.set_owner(1, 0) == Code.SESSION_EXPIRED
 
@@ -95,7 +95,7 @@ def test_expiries_are_sorted_for_reports() -> None:
     tracker = SessionTracker(TICK)
     for session, timeout in ((3, 9000), (2, 4000), (1, 4500)):
         tracker.add(session, timeout, 0)
-    assert tracker.expiries() == {6000 * MS: [1, 2], 10000 * MS: [3]}
+    assert tracker.expiries() == {6000 * MILLISECOND: [1, 2], 10000 * MILLISECOND: [3]}
 
 
 class Model:
@@ -126,8 +126,8 @@ def test_tracker_matches_reference_model(ops: list[tuple[str, int, int, int]]) -
     model = Model()
     now = 0
     for name, session, timeout, pause in ops:
-        now += pause * MS
-        expires = ((now + timeout * MS) // TICK_NS + 1) * TICK_NS
+        now += pause * MILLISECOND
+        expires = ((now + timeout * MILLISECOND) // TICK_NS + 1) * TICK_NS
         alive = session in model.sessions and session not in model.closing
         if name == "add":
             assert tracker.add(session, timeout, now) == (session not in model.sessions)
@@ -217,7 +217,7 @@ def test_many_sessions_expire_in_steps() -> None:
         tracker.add(session, 4000, 0)
     steps = []
     while tracker.next_expiry() != NEVER:
-        assert tracker.next_expiry() == 6000 * MS
-        steps.append(tracker.expired(6000 * MS))
+        assert tracker.next_expiry() == 6000 * MILLISECOND
+        steps.append(tracker.expired(6000 * MILLISECOND))
     assert [len(step) for step in steps] == [500, 500, 200]
     assert sorted(session for step in steps for session in step) == list(range(1200))

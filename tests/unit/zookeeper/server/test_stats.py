@@ -4,6 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.common.histogram import Histogram
+from quorate.common.time_units import MILLISECOND
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import (
     AMOUNTS,
@@ -15,8 +16,6 @@ from quorate.zookeeper.server.stats import (
     ConnectionStats,
     ServerStats,
 )
-
-MS = 1_000_000
 
 
 def test_an_empty_histogram_is_all_zero() -> None:
@@ -96,8 +95,8 @@ def test_sizes_are_minus_one_before_first_sample() -> None:
 def test_latency_is_that_of_reads_and_updates_together() -> None:
     stats = ServerStats()
     assert (stats.min_latency_ms(), stats.avg_latency_ms(), stats.max_latency_ms()) == (0, 0.0, 0)
-    stats.record(2 * MS, update=False, count=3)
-    stats.record(9 * MS + 999_999, update=True)
+    stats.record(2 * MILLISECOND, update=False, count=3)
+    stats.record(9 * MILLISECOND + 999_999, update=True)
     assert (stats.min_latency_ms(), stats.avg_latency_ms(), stats.max_latency_ms()) == (2, 4.0, 9)
     assert (stats.readlatency.count, stats.updatelatency.count) == (3, 1)
 
@@ -145,11 +144,16 @@ def test_requests_are_counted_by_type_positive_or_negative() -> None:
 
 def test_ping_does_not_replace_last_cxid() -> None:
     stats = ConnectionStats()
-    stats.record(Op.GET_DATA, 7, 100, 5 * MS, 2 * MS, count=4)
-    stats.record(Op.PING, -2, 101, 9 * MS, 1 * MS)
+    stats.record(Op.GET_DATA, 7, 100, 5 * MILLISECOND, 2 * MILLISECOND, count=4)
+    stats.record(Op.PING, -2, 101, 9 * MILLISECOND, 1 * MILLISECOND)
     assert (stats.last_op, stats.last_cxid, stats.last_zxid) == (Op.PING, 7, 101)
-    assert (stats.last_response, stats.last_latency) == (9 * MS, 1 * MS)
-    assert (stats.latency_min, stats.latency_max, stats.latency_total, stats.latency_count) == (MS, 2 * MS, 9 * MS, 5)
+    assert (stats.last_response, stats.last_latency) == (9 * MILLISECOND, 1 * MILLISECOND)
+    assert (stats.latency_min, stats.latency_max, stats.latency_total, stats.latency_count) == (
+        MILLISECOND,
+        2 * MILLISECOND,
+        9 * MILLISECOND,
+        5,
+    )
     stats.reset()
     assert (stats.last_cxid, stats.last_zxid, stats.last_op, stats.latency_count, stats.latency_max) == (
         -1,

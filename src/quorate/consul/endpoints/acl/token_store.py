@@ -12,7 +12,8 @@ from functools import lru_cache, partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import (
     HIDDEN,
     MANAGEMENT,

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.common.environment import MILLISECOND
 from quorate.common.go_duration import parse_duration
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
 from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import CatalogBackend, encode_json

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.apis.admin.describe_configs import check_node
 from quorate.kafka.config import constraints, definitions
@@ -21,7 +21,7 @@ from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
-_TIMEOUT = 30_000 * MILLISECOND
+_TIMEOUT = 30 * SECOND
 _STORE_LOCATION = re.compile(r"listener\.name\.([^.]+)\.(ssl\.(?:key|trust)store\.location)")
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 

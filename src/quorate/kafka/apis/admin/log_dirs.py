@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from quorate.common.disk import Disk
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import cache, partial
 from logging import DEBUG, INFO, getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
 from quorate.kafka.coordinator.group.classic.events import SendResponse, StoreGroup

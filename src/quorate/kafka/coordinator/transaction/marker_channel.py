@@ -6,7 +6,8 @@ The coordinator retries until every partition of the transaction has its marker.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.transaction.metadata import TopicPartition
 from quorate.kafka.metadata.image import MetadataImage

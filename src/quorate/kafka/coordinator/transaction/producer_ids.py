@@ -7,13 +7,13 @@ requested before the current one is used up. As in Kafka, the first client asks 
 from collections import deque
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 PREFETCH_THRESHOLD = 100
 """The next block is requested when fewer ids than this are left."""
-_TIMEOUT = 10_000 * MILLISECOND
+_TIMEOUT = 10 * SECOND
 
 
 class ProducerIdManager:

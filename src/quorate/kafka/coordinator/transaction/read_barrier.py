@@ -10,7 +10,8 @@ load the partition, Apache Kafka's too, and compaction removes it.
 
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.transaction.metadata import transaction_key
 from quorate.kafka.coordinator.writer import CoordinatorWriter, ResultCallback
 from quorate.kafka.protocol import ErrorCode

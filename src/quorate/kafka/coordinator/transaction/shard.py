@@ -16,7 +16,8 @@ from functools import partial
 from logging import DEBUG, INFO, getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.loader import CoordinatorLoader
 from quorate.kafka.coordinator.transaction import timeouts, transitions
 from quorate.kafka.coordinator.transaction.marker_channel import PendingCompleteTxn, TransactionMarkerChannel

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from struct import Struct
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.shards import CoordinatorShards

@@ -11,7 +11,7 @@ from itertools import pairwise
 from logging import getLogger
 from typing import Any, Final
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata, RecordFilter
 from quorate.kafka.log.cleaner.writer import CleanedSegmentWriter

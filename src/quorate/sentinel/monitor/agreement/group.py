@@ -4,7 +4,7 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
 from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, NOTE_MAX, Channel, Status, random_id
@@ -19,7 +19,7 @@ log = getLogger(__name__)
 
 PROPOSALS_MAX = 4
 """The limit on proposals in progress. Their entries must fit into one request."""
-REPORT_AFTER = 10_000 * MILLISECOND
+REPORT_AFTER = 10 * SECOND
 """The time without a leader after which the reason is logged."""
 
 

@@ -4,7 +4,8 @@ The whole state is one line of the configuration file, which is replaced atomica
 "save the line", and the line holds a snapshot of the chosen entries and only the entries after it.
 """
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos import validation, wire
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.messages import SID_MAX, Chosen, Heartbeat, HeartbeatReply, Kind, Lagging, LeaderChange
@@ -15,7 +16,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.agreement_state import COMMAND, AgreementState, Snapshot, check_entries
 
 ELECTION_TIMEOUT_MIN = 100 * MILLISECOND
-ELECTION_TIMEOUT_MAX = 2000 * MILLISECOND
+ELECTION_TIMEOUT_MAX = 2 * SECOND
 KEPT_ENTRIES = 8
 """The chosen entries that stay in memory for members that lag. They must fit into one request."""
 

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.monitor.agreement.group import Agreement, AgreementListener
 from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING, NOT_QUORATE, NOT_STRICT

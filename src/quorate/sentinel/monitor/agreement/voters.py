@@ -11,7 +11,8 @@ member: it catches up, and then replaces its former self. Giving up the state is
 from collections.abc import Mapping
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.members import Members
 from quorate.errors import QuorateError
 from quorate.sentinel.config.debug_parameters import DebugParameters
@@ -21,9 +22,9 @@ from quorate.sentinel.monitor.instances import S_DOWN, Master
 
 log = getLogger(__name__)
 
-ABANDON_AFTER = 10_000 * MILLISECOND
+ABANDON_AFTER = 10 * SECOND
 """The time without a leader after which a sentinel leaves its group for one that works."""
-FOUNDING_TURN = 1000 * MILLISECOND
+FOUNDING_TURN = 1 * SECOND
 """The time for which a sentinel waits for each one with a lower id to found the group."""
 
 NOT_STRICT = "is not in strict mode"

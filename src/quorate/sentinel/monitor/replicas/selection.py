@@ -22,7 +22,7 @@ with the master role left the master's stream later than the best replica, it ra
 also has that offset if the best replica is not in that stream at all, as after a restart from an append-only file.
 """
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.data_guard import has_synced

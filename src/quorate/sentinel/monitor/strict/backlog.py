@@ -8,12 +8,13 @@ beside the epoch, so that any leader can restore it.
 
 from collections.abc import Iterable
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.strict.session import Session
 
-REACTION_TIME = 4000 * MILLISECOND
+REACTION_TIME = 4 * SECOND
 """The backlog always holds the writes of this time, in which the leader notices a stall."""
-SHRINK_AFTER = 10_000 * MILLISECOND
+SHRINK_AFTER = 10 * SECOND
 """The time for which a backlog stays larger than necessary."""
 SAMPLE_MIN = 200 * MILLISECOND
 """The shortest interval over which the rate of writes is measured."""

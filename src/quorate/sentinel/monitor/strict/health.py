@@ -7,7 +7,7 @@ can take part in a failover, and which servers they cannot reach (``reachability
 
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.sentinel.monitor import health
 from quorate.sentinel.monitor.agreement.channel import Status
 from quorate.sentinel.monitor.agreement.group import Agreement
@@ -22,7 +22,7 @@ from quorate.sentinel.protocol.master_health import Obstacle
 
 POSSIBLE = b"possible"
 """The note of a leader that has found no obstacle. An empty note is not enough: a new leader starts with one."""
-PROBLEM_LIFETIME = 3000 * MILLISECOND
+PROBLEM_LIFETIME = 3 * SECOND
 """The time for which a reported problem counts as current. The leader repeats a lasting one about once a second."""
 
 SetCheck = Callable[[], Obstacle | None]

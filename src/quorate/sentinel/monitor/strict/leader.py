@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import Timer
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.health import DELAY_MAX, DELAYED
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
@@ -35,27 +36,27 @@ log = getLogger(__name__)
 POLL_FAST = 5 * MILLISECOND
 """The INFO period during a failover, and for ``POLL_FAST_FOR`` after a server has closed its connection."""
 POLL_FAST_FOR = 50 * MILLISECOND
-POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1000 * MILLISECOND
+POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1 * SECOND
 """The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
-FAILOVER_TIMEOUT = 1000 * MILLISECOND
+FAILOVER_TIMEOUT = 1 * SECOND
 """The time in which all replicas of the set must be fenced."""
 PASSWORD_TIMEOUT = 100 * MILLISECOND
 """The time in which the remaining replicas can get a new password before the master closes all links."""
-COMMIT_TIMEOUT = 5000 * MILLISECOND
+COMMIT_TIMEOUT = 5 * SECOND
 """The time after which a leader whose commit is still pending lets another sentinel try."""
-REPORT_AFTER = 15_000 * MILLISECOND
+REPORT_AFTER = 15 * SECOND
 """The time after which a server that is slow to start, or to connect to the master, is reported."""
 RELEASE_DELAY = 10 * MILLISECOND
 """The time for hellos to spread before the old master's clients are closed."""
-REPEAT_AFTER = 5000 * MILLISECOND
+REPEAT_AFTER = 5 * SECOND
 """The interval at which the password is set again while a replica has no link."""
-RECOVERY_TIMEOUT = 10_000 * MILLISECOND
+RECOVERY_TIMEOUT = 10 * SECOND
 RESIGN_AFTER_MS = 5000
 """A leader that has lacked a server that it needs for this long beyond down-after-milliseconds lets another one try."""
 OVERRULE_AFTER = 1200 * MILLISECOND
 """The time for which the other sentinels must have lost a master that the leader reaches. It exceeds two of their
 polls, so that their notes also cover the replicas."""
-RECONNECT_TIME = 4000 * MILLISECOND
+RECONNECT_TIME = 4 * SECOND
 """The time in which sentinels that reach a replica again can also reconnect to the master, if a partition has ended."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")

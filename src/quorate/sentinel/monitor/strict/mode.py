@@ -6,7 +6,7 @@ Clients see the events, hellos and scripts of the default mode, because ``Failov
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover import Failover
@@ -26,7 +26,7 @@ from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, comman
 
 log = getLogger(__name__)
 
-REPORT_INTERVAL = 60_000 * MILLISECOND
+REPORT_INTERVAL = 1 * MINUTE
 """The time before the same problem is reported again."""
 FORWARD_TIMEOUT = RECOVERY_TIMEOUT + TIMEOUT_MAX_MS * MILLISECOND
 NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outcome is unknown")

@@ -8,7 +8,7 @@ because the leader may have a link to only one sentinel of that quorum.
 
 from collections import Counter
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.instances import S_DOWN, Instance
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.sentinel.monitor.strict.orders import EPOCH_SETTING, REPLICATION_USER, Command
 from quorate.sentinel.protocol.info_parser import parse_number
 from quorate.sentinel.protocol.resp import ReplyError, Value
@@ -34,7 +34,7 @@ class LinkLimits(NamedTuple):
     """The limits within which a master keeps the link of a stalled replica. The defaults are those of Redis."""
 
     buffer_bytes: int = 256 << 20
-    timeout: int = 60_000 * MILLISECOND
+    timeout: int = 1 * MINUTE
 
 
 class NotSetUpError(Exception):

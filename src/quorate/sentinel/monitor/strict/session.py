@@ -7,7 +7,8 @@ order runs only on a claimed connection, and so before the claim of any later le
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.common.environment import BaseHandler, Connection, Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.model import STRICT_USER
 from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
@@ -17,7 +18,7 @@ from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
 
 RECONNECT_DELAY = 10 * MILLISECOND
-REFUSED_DELAY = 1000 * MILLISECOND
+REFUSED_DELAY = 1 * SECOND
 """The delay before the next connection to a server that is not set up, or that rejected an order."""
 TIMEOUT_MIN_MS, TIMEOUT_MAX_MS = 1000, 5000
 """The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""

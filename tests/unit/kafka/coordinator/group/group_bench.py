@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.settings import GroupSettings

@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 

@@ -19,7 +19,7 @@ from tests.unit.kafka.coordinator.group.group_requests import (
     sync,
 )
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import set_leaders
 from tests.unit.kafka.coordinator.group.test_consumer_group import SESSION, Bench
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat

@@ -7,7 +7,7 @@ from tests.support.kafka_nodes import Client
 from tests.unit.kafka.coordinator.group.group_requests import committed, coordinator, create
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, read, start_cluster
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import Api, ErrorCode
 

@@ -7,7 +7,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import create
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, read, start_cluster
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction import shard
 from quorate.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_state

@@ -15,7 +15,7 @@ assignment, and every member fetches its part with SyncGroup.
 
 from random import Random
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group.classic.events import Event, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, ClassicMembers

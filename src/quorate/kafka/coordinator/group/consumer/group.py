@@ -18,7 +18,7 @@ from dataclasses import KW_ONLY, dataclass
 from random import Random
 from uuid import UUID
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.coordinator.group.classic.members import NEVER
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY, STABLE
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet, TopicIdPartition
@@ -40,7 +40,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 
 ASSIGNING = "Assigning"
 RECONCILING = "Reconciling"
-_RETRY_BACKOFF = 1_000 * MILLISECOND
+_RETRY_BACKOFF = 1 * SECOND
 
 
 class GroupChanges:
