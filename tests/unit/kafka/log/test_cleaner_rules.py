@@ -93,6 +93,20 @@ def test_one_overdue_segment_is_enough() -> None:
     assert dirty_ratio(put(bench, ""), START_MS + 101) == 1
 
 
+@pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
+def test_segment_is_overdue_as_soon_as_its_first_batch_is(restart: bool) -> None:
+    bench = keyed(min_cleanable_dirty_ratio=1, max_compaction_lag_ms=100)
+    for time in (START_MS, START_MS + 100):
+        bench.log().append_as_leader(batch(keys=[b"a"], time=time), 0, START_MS)
+    assert dirty_ratio(put(bench, ""), START_MS + 100) == 0
+    if restart:
+        bench.restart(True)
+        bench.commit()
+    assert clean(bench, START_MS + 101)
+    assert sum(counts(bench).values()) == 1
+    assert dirty_ratio(bench.log(), START_MS + 101) == 0
+
+
 @pytest.mark.parametrize("limit", ["high watermark", "transaction"])
 def test_unstable_records_neither_change_nor_replace_older_ones(limit: str) -> None:
     bench = keyed("xaab")

@@ -80,7 +80,8 @@ def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int)
             clean_bytes += segment.size
         elif following <= end:
             dirty_bytes += segment.size
-            overdue = overdue or segment.highest_time()[0] < now_ms - settings.max_compaction_lag_ms
+            # The time is unknown (-1) for most segments from before a restart. They count as overdue, which is safe.
+            overdue = overdue or segment.first_time < now_ms - settings.max_compaction_lag_ms
     if not dirty_bytes:
         return 0
     ratio = dirty_bytes / (clean_bytes + dirty_bytes)
