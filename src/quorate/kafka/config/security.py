@@ -66,7 +66,7 @@ MECHANISMS = ("PLAIN", *SCRAM_HASHES, BEARER)
 _LISTENER = re.compile(r"listener\.name\.([^.]+)\.(.+)")
 JAAS = "sasl.jaas.config"
 CALLBACK_HANDLER = "sasl.server.callback.handler.class"
-_AUTHORIZER_SETTINGS = ("super.users", "allow.everyone.if.no.acl.found")
+AUTHORIZER_SETTINGS = ("super.users", "allow.everyone.if.no.acl.found")
 _OWN_MECHANISMS = ("sasl.mechanism.controller.protocol", "sasl.mechanism.inter.broker.protocol")
 _LISTENER_WIDE = ("sasl.enabled.mechanisms", "sasl.server.max.receive.size")
 _SECTION = "KafkaServer"
@@ -92,7 +92,7 @@ def split_key(key: str) -> tuple[str, str, str]:
 def is_supported(key: str) -> bool:
     """Return whether a setting that starts with one of ``PREFIXES`` has an effect."""
     listener, mechanism, name = split_key(key)
-    if name in _AUTHORIZER_SETTINGS or name in _OWN_MECHANISMS:
+    if name in AUTHORIZER_SETTINGS or name in _OWN_MECHANISMS:
         return not listener
     if name == CALLBACK_HANDLER:
         return mechanism in ("", BEARER.lower())

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from quorate.kafka.config import definitions
 from quorate.kafka.config.definitions import BROKER_SOURCE, CLUSTER_SOURCE, DEFAULT_SOURCE, FILE_SOURCE, text
 from quorate.kafka.config.dynamic import needs_restart
+from quorate.kafka.config.security import AUTHORIZER_SETTINGS
 from quorate.kafka.config.server import Listener, ServerConfig
 
 ConfigSynonym = tuple[str, str | None, int]
@@ -77,6 +78,8 @@ def _from_file(config: ServerConfig) -> dict[str, str | None]:
         started["broker.rack"] = config.rack
     if config.controller_listeners:
         started["controller.listener.names"] = ",".join(each.name for each in config.controller_listeners)
+    # Kafka has no definitions for these, so it lists them as secrets.
+    started.update({name: None for name in AUTHORIZER_SETTINGS if config.security.is_set("", name)})
     return {**started, **{name: text(value) for name, value in config.values.items()}}
 
 

@@ -102,13 +102,11 @@ def describe_configs(session: Session) -> None:
 
 @case(Api.DESCRIBE_CONFIGS, 3, 4)
 def config_documentation(session: Session) -> None:
-    """Record which settings of a known type have no description. The texts themselves differ."""
+    """Record which entries have no description. The texts themselves differ."""
     for kind, name in ((TOPIC, "events"), (BROKER, "1"), (GROUP, "group"), (CLIENT_METRICS, "metrics")):
         request = _resource(kind, name, configuration_keys=None)
         (result,) = session.call(session.api, session.version, **request, include_documentation=True)["results"]
-        defined = [row for row in result["configs"] if row["config_type"]]
-        assert defined
-        session.record(sorted(row["name"] for row in defined if not row["documentation"]))
+        session.record(sorted(row["name"] for row in result["configs"] if not row["documentation"]))
 
 
 @case(Api.ALTER_CONFIGS, 0, 2, BOTH)

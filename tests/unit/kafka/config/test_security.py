@@ -119,6 +119,15 @@ def test_describe_configs_gets_the_security_settings_but_no_password() -> None:
     assert "secret" not in values.values()
 
 
+@pytest.mark.parametrize("line", ["super.users=User:root", "allow.everyone.if.no.acl.found=true"])
+def test_describe_configs_lists_a_setting_of_the_authorizer_without_its_value(line: str) -> None:
+    name = line.partition("=")[0]
+    assert name not in ConfigSources(read(), {}, {}).names()
+    sources = ConfigSources(read(line), {}, {})
+    assert name in sources.names()
+    assert sources.synonyms(name) == [(name, None, definitions.FILE_SOURCE)]
+
+
 def test_other_security_properties_are_reported_or_refused() -> None:
     config = read(options="-Djdk.tls.namedGroups=secret -Dfile.encoding=UTF-8 -javaagent:/jmx.jar")
     assert config.warnings == ["KAFKA_OPTS: jdk.tls.namedGroups: is a Java property that has no effect here"]
