@@ -72,8 +72,10 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     def _init_process_state(self) -> None:
         """Create the thread pools. Their threads start on demand."""
-        self.threads = self.executor.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
-        self._appliers = ThreadPoolExecutor(_THREADS, "quorate-transactions-later")
+        # Each deferred commit can occupy a thread for each participant, and new transactions must not wait for those.
+        threads = _THREADS + APPLYING_MAX * len(self.engine.participants)
+        self.threads = self.executor.threads = ThreadPoolExecutor(threads, "quorate-transactions")
+        self._appliers = ThreadPoolExecutor(APPLYING_MAX, "quorate-transactions-later")
         """A separate pool, because its jobs wait for jobs in ``threads``."""
         self._completed: list[DecisionRecord] = []
         self._applying = 0

@@ -13,6 +13,8 @@ from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.engine import APPLYING_MAX
 from quorate.transactions.sync import Coordinator
 
+TIMEOUT_S = 30.0
+
 
 class Base(Participant):
     name = "slow"
@@ -47,9 +49,13 @@ class Slow(Base):
     def __init__(self) -> None:
         super().__init__()
         self.release = threading.Event()
-        self.lock = threading.Lock()
+        self.lock = threading.Condition()
+        self.committing: set[str] = set()
 
     def commit(self, branch: Branch) -> None:
+        with self.lock:
+            self.committing.add(branch.gtid.text)
+            self.lock.notify()
         self.release.wait()
         with self.lock:
             self.committed += 1
@@ -67,21 +73,26 @@ class SlowAsync(Base):
 
 def test_deferred_commits_are_bounded(tmp_path: Path) -> None:
     slow = Slow()
-    with Coordinator(tmp_path / "log", [slow], acknowledge="decided", sweep_every=None) as coordinator:
+    with Coordinator(tmp_path / "log", [slow], acknowledge="decided", sweep_every=None, timeout=3600) as coordinator:
 
         def transact() -> None:
             with coordinator.transaction() as tx:
                 tx.enlist("slow")
 
-        for _ in range(APPLYING_MAX):
-            transact()
-        assert slow.committed == 0
         one_more = threading.Thread(target=transact)
-        one_more.start()
-        # The transaction is decided and waits behind the others.
-        one_more.join(0.3)
-        assert one_more.is_alive()
-        slow.release.set()
+        try:
+            for _ in range(APPLYING_MAX):
+                transact()
+            assert slow.committed == 0
+            one_more.start()
+            # The blocked commits leave a thread for this transaction, which is decided and then waits for its own.
+            with slow.lock:
+                assert slow.lock.wait_for(lambda: len(slow.committing) > APPLYING_MAX, TIMEOUT_S)
+            one_more.join(0.3)
+            assert one_more.is_alive()
+        finally:
+            # Closing the coordinator waits for its threads.
+            slow.release.set()
         one_more.join()
         transact()
     assert slow.committed == APPLYING_MAX + 2
