@@ -15,28 +15,20 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class Calls:
-    """The coroutines that an application has got from one transaction.
+    """The coroutines that an application has got from one transaction."""
 
-    Args:
-        why_not: Returns the reason why the current caller cannot await, or "". Such a call fails at once.
-    """
+    __slots__ = ("_calls",)
 
-    __slots__ = ("_calls", "_why_not")
-
-    def __init__(self, why_not: Callable[[], str] = lambda: "") -> None:
-        self._why_not = why_not
+    def __init__(self) -> None:
         self._calls: list[tuple[Coroutine[Any, Any, Any], str, bool]] = []
 
     def add(self, name: str, coroutine: Coroutine[Any, Any, Any], ends: bool = False) -> Coroutine[Any, Any, Any]:
-        """Record and return the coroutine that the calling function hands to the application. Raises UsageError.
+        """Record and return the coroutine that the calling function hands to the application.
 
         A call that ``ends`` the transaction only has to start before the commit. Any other call has to finish.
         """
         caller = sys._getframe(2)
         call = f"{name}() at {caller.f_code.co_filename}:{caller.f_lineno}"
-        if why := self._why_not():
-            coroutine.close()
-            raise UsageError(f"{call} must be awaited, but {why}")
         self._calls.append((coroutine, call, ends))
         return coroutine
 

@@ -18,7 +18,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from inspect import isawaitable
+from inspect import CORO_CREATED, getcoroutinestate, isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -232,14 +232,6 @@ async def _shielded(task: "asyncio.Task[Any]") -> None:
         raise
 
 
-def _why_not_awaitable() -> str:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return "its thread has no event loop; call it in an async def function, or use quorate.transactions.sync"
-    return ""
-
-
 class Transaction(BaseTransaction):
     """A distributed transaction, created by ``Coordinator.transaction``.
 
@@ -256,7 +248,7 @@ class Transaction(BaseTransaction):
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
         super().__init__(coordinator, gtid, early)
-        self._calls = Calls(_why_not_awaitable)
+        self._calls = Calls()
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
@@ -283,9 +275,10 @@ class Transaction(BaseTransaction):
         finally:
             self._txn.leave()
 
-    @must_await("tx")
-    async def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
-        """Start a branch of this transaction in a participant.
+    def enlist(
+        self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False
+    ) -> Coroutine[Any, Any, Any]:
+        """Start a branch of this transaction in a participant. Await the result.
 
         Args:
             what: A participant or its name, for which the coordinator provides a connection; or an idle connection of
@@ -306,6 +299,14 @@ class Transaction(BaseTransaction):
             ParticipantError: The participant failed to start the branch.
             AbortedError: The transaction's deadline has passed.
         """
+        call = self._calls.add("tx.enlist", self._enlist(what, resource, isolation, read_only))
+        if framework_of(what) == SQLALCHEMY:
+            from quorate.transactions.sqlalchemy.enlisted import expect
+
+            expect(what, lambda: self.state in OPEN and getcoroutinestate(call) == CORO_CREATED)
+        return call
+
+    async def _enlist(self, what: Any, resource: Any, isolation: str, read_only: bool) -> Any:
         modes = BranchOptions(isolation, read_only)
         framework = framework_of(what)
         if framework == DJANGO:

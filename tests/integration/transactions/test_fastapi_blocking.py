@@ -107,7 +107,7 @@ def test_status_follows_the_outcome(bank: Bank, coordinator: Coordinator) -> Non
         tx.enlist("stock").cursor().execute(DEPOSIT)
         if fault == "client":
             entered.set()
-            disconnected.wait()
+            assert disconnected.wait(TRANSACTION_TIMEOUT)
         actions: dict[str, Any] = {
             "exception": lambda: 1 // 0,
             "commit": session.commit,
@@ -130,7 +130,7 @@ def test_status_follows_the_outcome(bank: Bank, coordinator: Coordinator) -> Non
         bank.check(moved=7)
         with socket.create_connection((client.base_url.host, client.base_url.port)) as impatient:
             impatient.sendall(b"POST /client HTTP/1.1\r\nHost: shop\r\n\r\n")
-            entered.wait()
+            assert entered.wait(TRANSACTION_TIMEOUT)
         disconnected.set()
     bank.check(moved=14)
     engine.dispose()
@@ -173,7 +173,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
 
     def pause(*_: object) -> None:
         entered.set()
-        cancelled.wait()
+        assert cancelled.wait(TRANSACTION_TIMEOUT)
 
     def get_resource() -> Iterator[None]:
         try:
@@ -205,7 +205,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
             cancelled.set()
             await asyncio.wait([request])
             assert request.cancelled()
-            await asyncio.to_thread(ended.wait)
+            assert await asyncio.to_thread(ended.wait, TRANSACTION_TIMEOUT)
 
     ended_first: list[bool] = []
     asyncio.run(main())
@@ -234,7 +234,7 @@ def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coord
 
     @app.post("/dependency", dependencies=[Depends(enlisting)])
     async def after_a_thread() -> None:
-        ran.append("dependency")
+        pass
 
     @app.post("/forgotten")
     async def forgotten(tx: Annotated[aio.Transaction, async_tx]) -> None:
@@ -246,7 +246,7 @@ def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coord
             for path, message in {
                 "/def": r"blocking is a def function.*quorate\.transactions\.sync\.Coordinator",
                 "/async": r"on_the_loop is an async def function.*quorate\.transactions\.Coordinator",
-                "/dependency": r"tx\.enlist\(\) at .* no event loop",
+                "/dependency": r"tx\.enlist\(\) at .* was not awaited",
                 "/forgotten": r"tx\.enlist\(\) at .* was not awaited",
             }.items():
                 with pytest.raises(UsageError, match=message):
@@ -254,6 +254,29 @@ def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coord
 
     asyncio.run(main())
     assert ran == []
+    bank.check(moved=0)
+
+
+def test_session_does_not_commit_alone_after_a_forgotten_await(bank: Bank, decisions: Path) -> None:
+    async def main() -> None:
+        engine = create_async_engine(bank.postgres.url)
+        async with (
+            aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+            AsyncSession(engine) as session,
+        ):
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            forgotten = tx.enlist(session)
+            await session.execute(text(WITHDRAW))
+            with pytest.raises(UsageError, match=r"tx\.enlist\(\) was not awaited"):
+                await session.commit()
+            await session.rollback()
+            await tx.rollback()
+            # The session is free again when the transaction has ended.
+            await session.commit()
+            forgotten.close()
+        await engine.dispose()
+
+    asyncio.run(main())
     bank.check(moved=0)
 
 

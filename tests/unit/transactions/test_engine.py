@@ -220,10 +220,13 @@ def test_every_coroutine_of_a_transaction_is_tracked() -> None:
         assert untracked <= {"end_by_commit", "end_by_rollback"}
 
 
-def test_call_without_an_event_loop_fails_at_once() -> None:
+def test_call_may_be_made_outside_the_loop_that_awaits_it() -> None:
+    """The callers of ``run_until_complete`` and ``run_coroutine_threadsafe`` do that."""
     pair = Async()
-    with pytest.raises(UsageError, match=r"tx\.enlist\(\) at .* no event loop.*transactions\.sync"):
-        _ = pair.coordinator.transaction().enlist("a")
+    tx = pair.coordinator.transaction()
+    pair.loop.run_until_complete(tx.enlist("a"))
+    pair.loop.run_until_complete(tx.commit())
+    assert tx.state == "committed"
     pair.close()
 
 

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
@@ -27,6 +28,21 @@ from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.sqlalchemy.listeners import join, watch_connects
 from quorate.transactions.sqlalchemy.reads import end_reads
 from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, enlistment_of
+
+_EXPECTED = "quorate.expected"
+"""The key in ``Session.info`` of the function that ``expect`` was given."""
+
+
+def expect(what: Any, forgotten: Callable[[], bool]) -> None:
+    """Make a Session that is about to be enlisted refuse to commit by itself while ``forgotten`` returns True."""
+    if _is(what, "Session", "AsyncSession", "scoped_session", "async_scoped_session") and KEY not in what.info:
+        what.info[_EXPECTED] = forgotten
+
+
+@event.listens_for(Session, "before_commit", insert=True)
+def _before_commit(session: Session) -> None:
+    if (forgotten := session.info.get(_EXPECTED)) is not None and forgotten():
+        raise UsageError("the Session would commit outside its transaction, because tx.enlist() was not awaited")
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -78,6 +94,7 @@ class EnlistedResources:
     def _session(self, what: Any, resource: Any, close: bool) -> None:
         session: Session = getattr(what, "sync_session", what)
         self._check_kind("session", session is not what)
+        session.info.pop(_EXPECTED, None)
         known = session.info.get(KEY)
         if known is not None and known[0] is self._scope:
             return
