@@ -12,7 +12,7 @@ from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
-from quorate.registry.state.records import PASSING, TTL, Check, Instance
+from quorate.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
 
 TTL_S = 10
 
@@ -92,6 +92,19 @@ def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(s
     servers.cut_off(1)
     servers.advance(6)
     assert [servers.request(1, "GET", f"/eureka/{path}").status for path in ("apps", "apps/delta")] == [200, 403]
+
+
+def test_a_pause_only_postpones_the_removal_of_a_critical_instance(servers: VirtualServers) -> None:
+    check = Check("dead", status=CRITICAL, kind=TTL, ttl_ms=2000, remove_after_ms=8000)
+    instance = Instance("app", "app", "node", checks=(check,))
+    servers.world.enter(1, servers.registries[1].register, instance, lambda error: None)
+    servers.advance(6)
+    for sid in MEMBERS:
+        servers.world.machines[sid].pause(servers.world.scheduler.now + 3 * SECOND)
+    servers.advance(4)
+    catalog = servers.registries[1].catalog
+    assert catalog.instances("app")
+    servers.until(lambda: not catalog.instances("app"), "the instance is removed", 4)
 
 
 def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServers) -> None:

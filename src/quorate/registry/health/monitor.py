@@ -69,7 +69,7 @@ class HealthMonitor:
         self._members = members
         self._probes = probes
         self._running = False
-        self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due, self._resumed)
+        self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due, partial(self._resumed, removals=False))
         self._timeouts: dict[Key, list[_Timeout]] = {}
         """The timeouts of each record."""
         self._extended: dict[_Timeout, int] = {}
@@ -176,15 +176,19 @@ class HealthMonitor:
             self._extended[timeout] = deadline + min(outage, _BACKOFF_LEASES * duration)
         self._deadlines.set(timeout, max(deadline, self._extended.get(timeout, 0)))
 
-    def _renew_all(self, outage: int = 0) -> None:
+    def _renew_all(self, outage: int = 0, removals: bool = True) -> None:
         for timeouts in self._timeouts.values():
             for timeout in timeouts:
-                self._renew(timeout, outage)
+                if removals or not timeout.removal:
+                    self._renew(timeout, outage)
 
-    def _resumed(self, outage: int) -> None:
-        """Start all TTLs again if this member was paused or had no leader for long."""
+    def _resumed(self, outage: int, removals: bool = True) -> None:
+        """Start all TTLs again if this member was paused or had no leader for long.
+
+        A pause only postpones the ``removals`` of critical instances. They may take days, and pauses recur.
+        """
         if outage >= _OUTAGE:
-            self._renew_all(outage)
+            self._renew_all(outage, removals)
 
     def _forget(self, timeout: _Timeout) -> None:
         if self._preservation is not None:
