@@ -141,7 +141,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
             }
             node.request("PUT", "/v1/agent/service/register", {"Name": name, "Check": {**check, "Interval": "1s"}})
         yield node
-    assert "Traceback" not in node.process.output()
+    output = node.process.output()
+    assert "Traceback" not in output, output
 
 
 @pytest.mark.slow
