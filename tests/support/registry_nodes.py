@@ -1,10 +1,10 @@
 """Registry nodes that run as processes of ``quorate serve``. They are the members of one store."""
 
 import json
-import signal
 import sys
 import urllib.request
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -126,8 +126,6 @@ class RegistryNodes:
         return self.nodes[agreed_leader({node.sid: node.address for node in self.nodes if node.process.alive}) - 1]
 
     def close(self) -> None:
-        for node in self.nodes:
-            node.process.signal(signal.SIGCONT)
-            node.process.signal(signal.SIGTERM)
-        for node in self.nodes:
-            node.process.stop()
+        """Stop all members at once. Each gets only one SIGTERM, because a second would cut its shutdown short."""
+        with ThreadPoolExecutor(len(self.nodes)) as pool:
+            list(pool.map(ServerProcess.stop, [node.process for node in self.nodes]))
