@@ -13,17 +13,19 @@ import pytest
 import sqlalchemy
 from sqlalchemy.orm import Session
 from tests.support import snippets
-from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.decisions import drop_database_logs, stored_records
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
+from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.losses import MISSING, LossCheck
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import AbortedError, ConnectionBrokenError, InDoubtError
+from quorate.transactions.errors import AbortedError, ConnectionBrokenError, HeuristicOutcomeError, InDoubtError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.commit import decide
+from quorate.transactions.protocol.participant import Outcome
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 
@@ -372,6 +374,50 @@ def test_emptied_table_is_reported_as_missing_decisions_and_acknowledged_at_once
         assert sorted(coordinator.acknowledge(None, "intact")) == sorted(gtids[1:])
         assert coordinator.sweep().unresolved == []
     bank.check(moved=21)
+
+
+@HOMES
+def test_branch_is_still_shown_as_committed_after_its_witness_is_deleted(bank: Bank, home: str) -> None:
+    """An operator who saw it as rolled back would enter its changes a second time."""
+    with coordinator_in(bank, home) as coordinator:
+        engine, execute = coordinator.engine, coordinator.executor.run
+        operator = Operator(engine.participants, engine.log, engine.space, "operator")
+
+        def commit() -> Any:
+            tx = coordinator.transaction()
+            move(tx)
+            ended = execute(tx._txn.commit())
+            tx._txn.return_sessions()
+            return ended.decided
+
+        gtid = commit().gtid
+        engine.log.commits.clear()
+        (bank.pg_run if home == "orders" else bank.my_run)(f"delete from {engine.log._sql.decisions}")
+        assert coordinator.sweep().unresolved == [(gtid.text, home, MISSING)]
+        execute(engine.log.amend([finished(execute(engine.log.read(gtid))), finished(commit())]))
+        engine.keep = -2 * TRANSACTION_TIMEOUT
+        assert coordinator.sweep().forgotten == 1
+        assert execute(engine.participants[OTHER[home]].witnesses(engine.space, 0.0)) == {}
+
+        assert [found.outcome for found in execute(operator.examine(gtid)).branches] == [Outcome.COMMITTED]
+        assert execute(operator.commit(gtid)).against() == {}
+        assert execute(operator.acknowledge(None, "intact"))[0].heuristic == {home: MISSING}
+
+
+@pytest.mark.parametrize(("home", "end"), [("orders", "commit"), ("stock", "commit"), ("orders", "rollback")])
+def test_forced_commit_does_not_pass_for_that_of_the_branch_in_the_log(bank: Bank, home: str, end: str) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        engine, execute = coordinator.engine, coordinator.executor.run
+        tx = coordinator.transaction()
+        move(tx)
+        tx.prepare()
+        other = next(part for part in tx._txn.parts if part.name != home)
+        execute(other.participant.commit(other.branch))
+        execute(engine.log.decide(DecisionRecord(tx._txn.gtid, Decision.COMMIT, [other.branch], 0.0, "operator")))
+        with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but {home} rolled back"):
+            getattr(tx, end)()
+        assert coordinator.sweep().unresolved == [(tx.gtid, home, "rolled back")]
+    assert bank.balances()[0][home == "stock"] == START
 
 
 def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> None:

@@ -54,7 +54,7 @@ def _decide_and_doubt_means_no(
 
 
 def _abort_without_the_log(
-    gtid: Gtid, prepared: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
+    gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
 ) -> Flow[DecisionRecord]:
     return DecisionRecord(gtid, Decision.ABORT, [], (yield from now()), by, reason, done=True)
 

@@ -16,7 +16,7 @@ from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import DECISION_SECONDS, EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
-from quorate.transactions.protocol.incarnations import why_doubtful
+from quorate.transactions.protocol.incarnations import may_have_forgotten, why_doubtful
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
@@ -140,9 +140,7 @@ class Operator:
         status = TransactionReport(gtid, record, (yield from now()))
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
-        results = yield from gather(
-            [self._branch_status(name, gtid, kept.get(name), locks) for name in names], REQUEST_SECONDS
-        )
+        results = yield from gather([self._branch_status(name, gtid, record, locks) for name in names], REQUEST_SECONDS)
         for name, result in zip(names, results, strict=True):
             if not isinstance(result, Failed):
                 if result.value is not None:
@@ -163,7 +161,10 @@ class Operator:
                     status.orphaned = yield from why_doubtful(self.participants[found.participant], self.log, gtid)
         return status
 
-    def _branch_status(self, name: str, gtid: Gtid, kept: Branch | None, locks: bool) -> Flow[BranchStatus | None]:
+    def _branch_status(
+        self, name: str, gtid: Gtid, record: DecisionRecord | None, locks: bool
+    ) -> Flow[BranchStatus | None]:
+        kept = None if record is None else record.branch(name)
         found = BranchStatus(name, kept)
         participant = self.participants.get(name)
         if participant is None:
@@ -178,7 +179,7 @@ class Operator:
         if found.branch is None:
             return None
         if found.prepared is None:
-            found.outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, found.branch)
+            found.outcome = yield from self._outcome(participant, found.branch, record)
         elif locks:
             try:
                 found.blocking = yield from invoke(f"{name}: blocking", participant, participant.blocking, found.branch)
@@ -190,6 +191,17 @@ class Operator:
             if entry is not None and (entry.events is None or entry.events or entry.offsets):
                 found.entry = entry
         return found
+
+    def _outcome(self, participant: Participant, branch: Branch, record: DecisionRecord | None) -> Flow[Outcome]:
+        """Return a branch's outcome. A record that waits for an operator outlives the participant's memory of it."""
+        name, committed = participant.name, Outcome.COMMITTED.value
+        outcome: Outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, branch)
+        if record is None or not record.done or outcome not in (Outcome.ABORTED, Outcome.UNKNOWN):
+            return outcome
+        recorded = record.heuristic.get(name, committed if record.decision is Decision.COMMIT else "")
+        if recorded == committed and (yield from may_have_forgotten(participant, self.log, record.gtid)):
+            return Outcome.COMMITTED
+        return outcome
 
     # ---- Decisions
 
@@ -321,7 +333,7 @@ class Operator:
             yield from invoke(f"{name}: fence", participant, participant.fence, branch)
             outcome = yield from finish_once(record.decision, EnlistedBranch(branch, participant))
         if outcome is None and kept is not None:
-            outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, kept)
+            outcome = yield from self._outcome(participant, kept, record)
             if outcome not in (Outcome.COMMITTED, Outcome.ABORTED):
                 if record.decision is Decision.ABORT:
                     # Nothing is prepared, and not every participant remembers a rollback.

@@ -165,7 +165,7 @@ def commit_prepared(
         try:
             stored = yield from decide(log, record, last[0].branch if last else attached_writes, until)
         except VotedNoError as error:
-            stored = yield from _propose_abort(gtid, prepared, log, by, str(error), until)
+            stored = yield from _propose_abort(gtid, voted_yes, log, by, str(error), until)
             if stored.reason == TOO_LATE:
                 raise InDoubtError(gtid.text, f"{error}; {_FORGOTTEN}") from error
             if stored.decision is Decision.ABORT:
@@ -190,13 +190,13 @@ def abort_prepared(
 
     Raises:
         InDoubtError: The log does not respond, and the branches stay prepared.
-        HeuristicOutcomeError: A branch was committed outside the coordinator.
+        HeuristicOutcomeError: A branch was committed outside the coordinator, or that COMMIT lacks a branch.
     """
     last, prepared = _split_last(voted_yes, log)
     if not prepared:
         yield from abort_transaction(gtid, last, log, by, reason, last)
         return None
-    stored = yield from _propose_abort(gtid, prepared, log, by, reason, (yield from now()) + DECISION_SECONDS)
+    stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, (yield from now()) + DECISION_SECONDS)
     if stored.decision is Decision.COMMIT:
         return stored
     yield from _apply_abort(stored, voted_yes, log, by)
@@ -204,13 +204,20 @@ def abort_prepared(
 
 
 def _propose_abort(
-    gtid: Gtid, prepared: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
+    gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
 ) -> Flow[DecisionRecord]:
-    """Write ABORT, and return the decision that has won. Raises InDoubtError."""
+    """Write ABORT, and return the decision that has won. Raises InDoubtError or HeuristicOutcomeError."""
+    last, prepared = _split_last(voted_yes, log)
     branches = [part.branch for part in prepared]
     record = DecisionRecord(gtid, Decision.ABORT, branches, (yield from now()), by, reason, done=not branches)
     database = getattr(log, "last_resource", None)
-    return (yield from decide(log, record, None if database is None else Branch(gtid, database.name), until))
+    stored = yield from decide(log, record, None if database is None else Branch(gtid, database.name), until)
+    if last and stored.decision is Decision.COMMIT and stored.by != by:
+        # The branch in the log's database commits only with its own coordinator's record.
+        yield from abort(last)
+        others = {last[0].name: stored.heuristic.get(last[0].name, Outcome.ABORTED.value)}
+        yield from _raise_heuristic(stored, others, log)
+    return stored
 
 
 def _apply_abort(stored: DecisionRecord, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
@@ -515,11 +522,16 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
             }
             others = {}
     if others:
-        change = amended(record, heuristic=others)
-        (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_SECONDS)
-        raise HeuristicOutcomeError(gtid.text, record.decision.value, others, isinstance(noted, Done))
+        yield from _raise_heuristic(record, others, log)
     if waiting:
         raise NotYetAppliedError(gtid.text, waiting)
+
+
+def _raise_heuristic(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[None]:
+    """Record the outcomes that contradict a stored decision, and raise HeuristicOutcomeError."""
+    change = amended(record, heuristic=others)
+    (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_SECONDS)
+    raise HeuristicOutcomeError(record.gtid.text, record.decision.value, others, isinstance(noted, Done))
 
 
 def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:

@@ -206,6 +206,14 @@ def _confirmed(participant: Participant) -> Flow[tuple[list[Gtid], str]]:
     return [one.branch.gtid for one in listed if one.branch is not None], (yield from _incarnation(participant))
 
 
+def may_have_forgotten(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    """Return True if a finished decision is better evidence than the participant, which deletes old outcomes."""
+    if not _with_incarnations([participant]):
+        return True
+    _, servers = yield from _read(log)
+    return gtid.deadline <= servers.get(participant.name, Server()).forgotten
+
+
 def why_doubtful(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[str]:
     """Return the reason why a prepared branch below the horizon may belong to a deleted COMMIT, or ""."""
     if not _with_incarnations([participant]):
