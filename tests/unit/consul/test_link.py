@@ -372,6 +372,21 @@ def test_a_check_fails_in_the_catalog_however_much_output_its_siblings_have(serv
     cluster.world.until(lambda: statuses() == expected, 10)
 
 
+def test_an_agent_rejects_a_definition_that_would_keep_a_failure_from_the_catalog() -> None:
+    cluster, agent = settled()
+    check, text = {"Name": "large", "TTL": "1h", "ServiceID": "web"}, "x" * 300_000
+    agent.put("/v1/agent/check/register", {**check, "Name": "fits", "Notes": text, "Status": PASSING})
+    for path, body in (
+        (REGISTER, {**WEB, "Tags": [text * 4]}),
+        (REGISTER, {**WEB, "Tags": [text]}),
+        ("/v1/agent/check/register", {**check, "Notes": text}),
+        ("/v1/agent/check/register", {**check, "Notes": text * 2, "ServiceID": ""}),
+    ):
+        assert agent.request("PUT", path, body).status == 500
+    agent.put("/v1/agent/check/fail/service:web")
+    cluster.world.until(lambda: (found := web(cluster.leader)) and found.health == CRITICAL, 5)
+
+
 def test_a_refused_item_is_sent_again_and_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, agent = settled()
     with monkeypatch.context() as patch:

@@ -21,6 +21,7 @@ from quorate.consul.agent.journal import Journal
 from quorate.consul.catalog.definitions import check_scripts_allowed
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.endpoints.agent.state import CheckLocation, Done
+from quorate.consul.rpc.protocol import for_catalog
 from quorate.errors import ConfigError
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.state.records import (
@@ -32,9 +33,11 @@ from quorate.registry.state.records import (
     Instance,
     Node,
     check_from_fields,
+    pack,
     to_fields,
     unpack_instance,
 )
+from quorate.registry.state.transaction import RECORD_MAX
 
 log = logging.getLogger(__name__)
 
@@ -149,7 +152,12 @@ class LocalState:
         check_scripts_allowed(checks, self._config.enable_script_checks)
 
     def add_service(self, instance: Instance, keep_checks: bool, token: str, done: Done) -> None:
-        """Add or replace a service."""
+        """Add or replace a service, unless it is too large for the catalog."""
+        before = self._services.get(instance.id) if keep_checks else None
+        kept = [check for check in (before.checks if before else ()) if instance.check(check.id) is None]
+        if error := _size_error(instance._replace(checks=(*instance.checks, *kept))):
+            done(error)
+            return
         self._add_service(instance, keep_checks, _Origin(token, from_file=False))
         log.debug("registered service %r", instance.id)
         self._acknowledge(done)
@@ -167,7 +175,10 @@ class LocalState:
         self._acknowledge(done)
 
     def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
-        """Add or replace a check."""
+        """Add or replace a check, unless that makes it or its service too large for the catalog."""
+        if error := _size_error((instance or Node("")).with_check(check)):
+            done(error)
+            return
         self._add_check(NODE if instance is None else instance.id, check, _Origin(token, from_file=False))
         self._acknowledge(done)
 
@@ -395,6 +406,13 @@ class LocalState:
         watches, self._watches = self._watches, {}
         for changed in watches:
             changed()
+
+
+def _size_error(record: Record) -> str:
+    """Return an error text if the servers might refuse the record, and with it each later status of its checks."""
+    checks = tuple([check._replace(output="") for check in record.checks])
+    size = len(pack(for_catalog(record._replace(checks=checks), "")))
+    return f"the definition is too large: {size} bytes, expected at most {RECORD_MAX}" if size > RECORD_MAX else ""
 
 
 def _configured(node: Node, config: AgentConfig) -> Node:
