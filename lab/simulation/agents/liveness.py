@@ -12,12 +12,12 @@ from itertools import permutations
 from typing import Any, Final
 
 from lab.simulation.agents.world import Process, World
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.rpc.membership import is_alive
-from quorate.consul.rpc.protocol import SERF_TTL_MS
+from quorate.consul.rpc.protocol import SERF_TTL
 from quorate.registry.state.records import Node
 
-_TTL: Final = SERF_TTL_MS * MILLISECOND
+_TTL: Final = SERF_TTL
 _SETTLING: Final = 12 * SECOND
 """The servers have elected a leader and reconnected within this time."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.cli import output, running_cluster, tls
 from quorate.common import properties
+from quorate.common.time_units import DAY, SECOND
 from quorate.errors import UsageError
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 _KAFKA: Final = "QUORATE_KAFKA"
 _ZOOKEEPER: Final = "QUORATE_ZOOKEEPER"
 _PASSWORD: Final = "QUORATE_PASSWORD"
-_DAY_SECONDS: Final = 86_400
 _READ_BYTES: Final = 1 << 20
 RECORD_MAX_BYTES: Final = 100 << 20
 """The default of ``socket.request.max.bytes``, beyond which a broker closes the connection."""
@@ -141,8 +141,8 @@ def zookeeper_options() -> argparse.ArgumentParser:
 
 
 def _timeout(arguments: argparse.Namespace) -> float:
-    if not 0 < arguments.timeout <= _DAY_SECONDS:
-        raise UsageError(f"--timeout: expected more than 0 and at most {_DAY_SECONDS}, found {arguments.timeout:g}")
+    if not 0 < arguments.timeout <= DAY // SECOND:
+        raise UsageError(f"--timeout: expected more than 0 and at most {DAY // SECOND}, found {arguments.timeout:g}")
     return float(arguments.timeout)
 
 

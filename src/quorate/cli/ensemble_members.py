@@ -9,16 +9,16 @@ import asyncio
 import time
 
 from quorate.cli import connection, output
+from quorate.common.time_units import SECOND
 from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec, parse_server
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.zookeeper import ZooKeeperClient
 
-_MODE_TIMEOUT_S = 2.0
+_MODE_TIMEOUT = 2 * SECOND
 _NOT_SERVING = "not serving"
-_SETTLE_TIMEOUT_S = 10.0
+_SETTLE_TIMEOUT = 10 * SECOND
 """The longest wait for members that reconnect after a change."""
-_SETTLE_INTERVAL_S = 0.1
 
 
 def run(arguments: argparse.Namespace) -> None:
@@ -34,7 +34,7 @@ def run(arguments: argparse.Namespace) -> None:
             timeout_s = 0.0
             if not _is_applied(configuration, joining, leaving):
                 configuration = await _change(client, configuration, joining, leaving)
-                timeout_s = _SETTLE_TIMEOUT_S
+                timeout_s = _SETTLE_TIMEOUT / SECOND
             modes = await _modes(client, configuration, timeout_s)
             rows = [_row(server, mode) for server, mode in zip(configuration.servers, modes, strict=True)]
             output.print_rows(arguments.json, ("id", "type", "role", "peer", "client"), rows)
@@ -113,7 +113,7 @@ async def _modes(client: ZooKeeperClient, configuration: Configuration, timeout_
         modes = await asyncio.gather(*[_mode(client, server) for server in configuration.servers])
         if _NOT_SERVING not in modes or time.monotonic() >= deadline:
             return modes
-        await asyncio.sleep(_SETTLE_INTERVAL_S)
+        await asyncio.sleep(0.1)
 
 
 async def _mode(client: ZooKeeperClient, server: ServerSpec) -> str | None:
@@ -121,7 +121,7 @@ async def _mode(client: ZooKeeperClient, server: ServerSpec) -> str | None:
     if address is None:
         return None
     try:
-        return await client.mode(address.host, address.port, _MODE_TIMEOUT_S) or _NOT_SERVING
+        return await client.mode(address.host, address.port, _MODE_TIMEOUT / SECOND) or _NOT_SERVING
     except UnreachableError:
         return "unreachable"
 

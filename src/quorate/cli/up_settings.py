@@ -13,10 +13,11 @@ from collections.abc import Callable
 from quorate.cluster.services import HOST, MemberLayout, Service
 from quorate.common import properties
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, from_properties
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import ConfigError, UsageError
 
 _END = "end-of-the-trial-configuration"
-_REDIS_SECONDS = 60.0
+_REDIS_TIMEOUT = 1 * MINUTE
 
 
 def check(service: Service, layout: MemberLayout) -> None:
@@ -71,9 +72,11 @@ def _redis(program: str, path: str) -> None:
     with open(path, "a", encoding="utf-8") as file:
         file.write(f"{_END}\n")
     try:
-        done = subprocess.run([program, path], stdin=subprocess.DEVNULL, capture_output=True, timeout=_REDIS_SECONDS)
+        done = subprocess.run(
+            [program, path], stdin=subprocess.DEVNULL, capture_output=True, timeout=_REDIS_TIMEOUT / SECOND
+        )
     except subprocess.TimeoutExpired:
-        raise ConfigError(f"{program} did not read its configuration within {_REDIS_SECONDS:g} s") from None
+        raise ConfigError(f"{program} did not read its configuration within {_REDIS_TIMEOUT / SECOND:g} s") from None
     output = (done.stdout + done.stderr).decode(errors="replace").strip()
     # Redis quotes the line, which may hold a password, and then gives the reason.
     found = re.search(r"^>>> '([\w.-]+).*\n(.*)", output, re.MULTILINE)

@@ -10,17 +10,17 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.common import toml
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.net import unix_socket
 
 _SOCKET = "admin.sock"
 _PREFIX = "/quorate/v1/"
-_STATUS_SECONDS = 5.0
-_GRACE_SECONDS = 5.0
+_STATUS_TIMEOUT = 5 * SECOND
+_GRACE = 5 * SECOND
 """The extra time after a change's own timeout before its leader is considered dead."""
-_LEADER_SECONDS = 40.0
+_LEADER_TIMEOUT = 40 * SECOND
 """The time to wait for a leader to be elected, or to respond."""
-_PAUSE_SECONDS = 0.2
 _NO_LEADER = 503
 _BAD_REQUEST = 400
 _RETRY_HINT = "then run the same command again to resume"
@@ -61,7 +61,7 @@ class AdminClient:
 
     def status(self) -> dict[str, Any]:
         """Return the status from the first member that responds. Raises QuorateError."""
-        status, body = self._request("GET", "status", _STATUS_SECONDS)
+        status, body = self._request("GET", "status", _STATUS_TIMEOUT / SECOND)
         if status != http.client.OK or not isinstance(body, dict):
             raise QuorateError(f"the member responded with status {status}")
         return body
@@ -76,7 +76,7 @@ class AdminClient:
             known = next(found for found in self.status()["groups"] if found["group"] == group)
             return known["leader"] or None
 
-        found = self._until(poll, _LEADER_SECONDS)
+        found = self._until(poll, _LEADER_TIMEOUT / SECOND)
         if found is None:
             raise QuorateError(f"group {group} has no leader")
         return int(found)
@@ -89,7 +89,7 @@ class AdminClient:
                 return found
             # The member that responded may be partitioned or removed, so try another one first.
             self._sockets = [*self._sockets[1:], *self._sockets[:1]]
-            time.sleep(_PAUSE_SECONDS)
+            time.sleep(0.2)
 
     def change(self, group: int, method: str, path: str, body: dict[str, str] | None = None) -> None:
         """Send a membership change, retrying until the group's current leader accepts it. Raises QuorateError."""
@@ -98,7 +98,7 @@ class AdminClient:
         def attempt() -> bool | None:
             nonlocal reason
             try:
-                status, response = self._request(method, path, self._seconds + _GRACE_SECONDS, body)
+                status, response = self._request(method, path, self._seconds + _GRACE / SECOND, body)
             except QuorateError as error:
                 reason = str(error)
                 return None
@@ -111,7 +111,7 @@ class AdminClient:
                 f"group {group}: {reason}" if status == _BAD_REQUEST else f"group {group}: {reason}; {_RETRY_HINT}"
             )
 
-        if self._until(attempt, self._seconds + _LEADER_SECONDS) is None:
+        if self._until(attempt, self._seconds + _LEADER_TIMEOUT / SECOND) is None:
             raise QuorateError(f"group {group}: {reason}; {_RETRY_HINT}")
 
     def _request(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:

@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 from quorate.cluster.launcher import Process
 from quorate.cluster.services import StatusProbe
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.runtime.process.sd_notify import ELECTING
 
-FIRST_BACKOFF = 0.1
+FIRST_BACKOFF = 100 * MILLISECOND
 STARTING, SILENT, DOWN = "starting", "not answering", "down"
 NOT_SERVING = frozenset((STARTING, ELECTING, SILENT, DOWN))
 
@@ -75,7 +76,7 @@ class Child:
         """True once the current process has been serving."""
         self.heard_at = 0.0
         self.restart_at = 0.0
-        self.backoff = FIRST_BACKOFF
+        self.backoff = FIRST_BACKOFF / SECOND
         self.deaths = 0
 
     @property

@@ -18,22 +18,23 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.cluster.child import Child
 from quorate.cluster.faults import SERVICES
+from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
 from quorate.errors import UsageError
 
 if TYPE_CHECKING:
     from quorate.cluster.faults.rule_book import RuleBook
 
 _LINE_MAX: Final = 1 << 16
-_TIMEOUT_S: Final = 20.0
+_TIMEOUT: Final = 20 * SECOND
 """The time that a request may wait for its condition."""
 
-_SEND_TIMEOUT_S: Final = 0.5
-"""The send timeout for a client that does not read, in seconds."""
+_SEND_TIMEOUT: Final = 500 * MILLISECOND
+"""The send timeout for a client that does not read."""
 
-_ADVANCE_MAX: Final = 100 * 366 * 86_400
-"""The maximum offset of a service's clock, in seconds."""
-_DELAY_MAX: Final = 3_600_000
-"""The maximum network delay, in milliseconds."""
+_ADVANCE_MAX: Final = 100 * 366 * DAY
+"""The maximum offset of a service's clock."""
+_DELAY_MAX: Final = 1 * HOUR
+"""The maximum network delay."""
 _CLIENTS_MAX: Final = 100
 """Further connections are closed, because the supervisor needs descriptors for its children."""
 
@@ -150,7 +151,7 @@ class ControlServer:
             if len(self._clients) >= _CLIENTS_MAX:
                 sock.close()
                 return
-            sock.settimeout(_SEND_TIMEOUT_S)
+            sock.settimeout(_SEND_TIMEOUT / SECOND)
             client = _Client(sock)
             self._clients.append(client)
             self._selector.register(sock, selectors.EVENT_READ, lambda _: self._read(client))
@@ -177,7 +178,7 @@ class ControlServer:
                 if client.waits():
                     client.response({"ok": client.result})
                 elif time.monotonic() >= client.until:
-                    client.response({"error": f"{client.condition_text}: timed out after {_TIMEOUT_S:g} s"})
+                    client.response({"error": f"{client.condition_text}: timed out after {_TIMEOUT / SECOND:g} s"})
             while client.waits is None and b"\n" in client.received:
                 line, _, client.received = client.received.partition(b"\n")
                 self._execute(client, line)
@@ -196,7 +197,7 @@ class ControlServer:
             if isinstance(found, tuple):
                 client.waits, client.condition_text = found[:2]
                 client.result = found[2] if len(found) == 3 else True
-                client.until = time.monotonic() + _TIMEOUT_S
+                client.until = time.monotonic() + _TIMEOUT / SECOND
                 if client.waits():
                     client.response({"ok": client.result})
             else:
@@ -284,8 +285,8 @@ class ControlServer:
         if what == "delay":
             self._require_network_faults(child)
             ms = float(request.get("ms", 0))
-            if not 0 <= ms <= _DELAY_MAX:
-                raise UsageError(f"a delay is from 0 to {_DELAY_MAX} ms, found {ms:g}")
+            if not 0 <= ms <= _DELAY_MAX // MILLISECOND:
+                raise UsageError(f"a delay is from 0 to {_DELAY_MAX // MILLISECOND} ms, found {ms:g}")
             self._delays[child.name] = int(ms)
             return self._broadcast()
         raise UsageError(f"there is no fault {what!r}")
@@ -428,9 +429,9 @@ class ControlServer:
         if not self._network:
             raise UsageError("the clock can only be advanced with `quorate up --faults`")
         before = self._advanced.get(service, 0)
-        if not (seconds > 0 and before / 1000 + seconds <= _ADVANCE_MAX):
+        if not (seconds > 0 and before / 1000 + seconds <= _ADVANCE_MAX // SECOND):
             raise UsageError(
-                f"the clock advance must be above 0 and at most {_ADVANCE_MAX} s in total, found {seconds:g}"
+                f"the clock advance must be above 0 and at most {_ADVANCE_MAX // SECOND} s in total, found {seconds:g}"
             )
         self._advanced[service] = before + round(seconds * 1000)
         counted, _ = self._broadcast(await_paused=True)

@@ -9,10 +9,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster.data_dir import CONTROL
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 
 _QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset")
-_TIMEOUT_S = 30.0
+_TIMEOUT = 30 * SECOND
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 
 
@@ -34,7 +35,7 @@ class ControlClient:
 
     def __init__(self, data_dir: str) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.settimeout(_TIMEOUT_S)
+        self._socket.settimeout(_TIMEOUT / SECOND)
         self._data_dir = data_dir
         self._turn = threading.Lock()
         self._received = b""
@@ -75,8 +76,8 @@ class ControlClient:
                     self._received += data
             except TimeoutError:
                 raise SupervisorTimeoutError(
-                    f"`quorate up` in {os.path.realpath(self._data_dir)} did not respond within {_TIMEOUT_S:g} s; "
-                    "it may be suspended"
+                    f"`quorate up` in {os.path.realpath(self._data_dir)} did not respond "
+                    f"within {_TIMEOUT / SECOND:g} s; it may be suspended"
                 ) from None
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not respond: {error}") from None

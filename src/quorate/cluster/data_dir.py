@@ -23,6 +23,7 @@ from typing import Any
 
 from quorate import __version__
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
 from quorate.runtime.process import syscalls
@@ -47,7 +48,7 @@ USUAL_BASE = 31_101
 """The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
 _BASES = range(USUAL_BASE, _FREE_RANGE.start, -10 * -(-PORTS_SPANNED // 10))[1:]
 """The first ports of the other ranges. They do not overlap, so clusters that start together never share a port."""
-_LOCK_WAIT_SECONDS = 12.0
+_LOCK_WAIT = 12 * SECOND
 _TRIES = 200
 _USUAL_NODES = 3
 _DEFAULT_OPTIONS = ClusterOptions()
@@ -227,7 +228,7 @@ class DataFolder:
             lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
-        deadline = time.monotonic() + _LOCK_WAIT_SECONDS
+        deadline = time.monotonic() + _LOCK_WAIT / SECOND
         while True:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

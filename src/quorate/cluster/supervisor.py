@@ -27,33 +27,34 @@ from quorate.cluster.launcher import Process, launch
 from quorate.cluster.status import Prober
 from quorate.common.settings import JAVA_OPTIONS
 from quorate.common.text_table import table
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-STOP_SECONDS = 10.0
+STOP_TIMEOUT = 10 * SECOND
 """Children that are still running this long after SIGTERM are killed."""
-SILENT_SECONDS = 3.0
+SILENT_AFTER = 3 * SECOND
 """A healthy child reports several times within this period. A silent one is considered hung."""
-_LAST_BACKOFF = 10.0
+_LAST_BACKOFF = 10 * SECOND
 _START_TRIES = 5
 """The supervisor gives up if a child dies this many times before the cluster is first ready."""
-_SETTLE_SECONDS = 0.2
+_SETTLE_TIME = 200 * MILLISECOND
 """Role changes within this period are shown together."""
-_QUIET_START_SECONDS = 3.0
+_QUIET_START = 3 * SECOND
 """If start-up takes longer, the table is shown early, so that the user sees which children are not serving."""
-_RESEND_SECONDS = 0.2
+_RESEND_INTERVAL = 200 * MILLISECOND
 """The interval for repeating SIGTERM to external programs.
 
 Redis ignores the signal while it writes its first file (findings/redis_drops_sigterm.sh). Quorate's servers get it only
 once, because a second signal makes them exit immediately.
 """
-_PARENT_SECONDS = 0.2
+_PARENT_POLL_INTERVAL = 200 * MILLISECOND
 """The interval for checking whether the parent process is still alive."""
 _MESSAGE_MAX = 4096
-_PROBE_SECONDS = 1.0
-_PROBE_SOON_SECONDS = 0.05
+_PROBE_INTERVAL = 1 * SECOND
+_PROBE_INTERVAL_FAST = 50 * MILLISECOND
 """The probe interval while the child is not serving yet."""
 _USAGE_ERROR = 2
 _FULL_BYTES = 1 << 16
@@ -72,7 +73,7 @@ class Supervisor:
         children: list[Child],
         lock: int,
         ready: Callable[[], None],
-        stop_seconds: float = STOP_SECONDS,
+        stop_seconds: float = STOP_TIMEOUT / SECOND,
         *,
         control: str = "",
         network: bool = False,
@@ -204,7 +205,7 @@ class Supervisor:
             elif sigchld and (status := process.poll()) is not None:
                 if not self._stopping:
                     self._died(child, status)
-            elif child.heard_at + SILENT_SECONDS <= now and child.reported_role != STARTING:
+            elif child.heard_at + SILENT_AFTER / SECOND <= now and child.reported_role != STARTING:
                 self._set_role(child, SILENT)
         if self._ready is not None and all(child.role not in NOT_SERVING for child in self._children):
             ready, self._ready = self._ready, None
@@ -222,14 +223,14 @@ class Supervisor:
             self._control.poll()
 
     def _show_due(self, changed: float) -> float:
-        return changed if self._ready is None else max(changed, self._started_at + _QUIET_START_SECONDS)
+        return changed if self._ready is None else max(changed, self._started_at + _QUIET_START / SECOND)
 
     def _wait(self, deadline: float) -> None:
         for key, events in self._selector.select(max(0.0, deadline - time.monotonic())):
             key.data(events)
 
     def _next_deadline(self) -> float:
-        times = [time.monotonic() + SILENT_SECONDS]
+        times = [time.monotonic() + SILENT_AFTER / SECOND]
         for child in self._children:
             if child.held:
                 continue
@@ -237,7 +238,7 @@ class Supervisor:
                 times.append(child.restart_at)
             else:
                 if child.role not in (STARTING, SILENT):
-                    times.append(child.heard_at + SILENT_SECONDS)
+                    times.append(child.heard_at + SILENT_AFTER / SECOND)
                 if child.role_probe is not None:
                     times.append(child.probe_at)
         if self._show_at is not None:
@@ -245,7 +246,7 @@ class Supervisor:
         if self._ready is not None:
             times.append(self._started_at + self._ready_seconds)
         if self._parent is not None:
-            times.append(time.monotonic() + _PARENT_SECONDS)
+            times.append(time.monotonic() + _PARENT_POLL_INTERVAL / SECOND)
         if self._control is not None:
             times.append(self._control.deadline)
         return min(*times, self._prober.deadline)
@@ -273,7 +274,7 @@ class Supervisor:
 
     def _probe(self, child: Child, role_probe: RoleProbe, process: Process) -> None:
         # Do not probe again while this probe is in flight.
-        child.probe_at = time.monotonic() + SILENT_SECONDS
+        child.probe_at = time.monotonic() + SILENT_AFTER / SECOND
 
         def on_response(response: bytes, _: str) -> None:
             if child.process is not process:
@@ -284,10 +285,10 @@ class Supervisor:
                 child.reported_role = role_probe.role(response) or ELECTING
                 self._set_role(child, child.reported_role)
             # The regular probes of all children share one wakeup.
-            regular = _PROBE_SECONDS - now % _PROBE_SECONDS
-            child.probe_at = now + (_PROBE_SOON_SECONDS if child.reported_role in NOT_SERVING else regular)
+            regular = _PROBE_INTERVAL / SECOND - now % (_PROBE_INTERVAL / SECOND)
+            child.probe_at = now + (_PROBE_INTERVAL_FAST / SECOND if child.reported_role in NOT_SERVING else regular)
 
-        self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_SECONDS, on_response)
+        self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_INTERVAL / SECOND, on_response)
 
     def _start(self, child: Child) -> None:
         listener, path = self._sockets[child.name]
@@ -295,7 +296,7 @@ class Supervisor:
         _drain(listener)
         # The caller's Java options are meant for its own programs, and must not reconfigure the members.
         environment = {name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS}
-        environment |= {SOCKET: path, WATCHDOG: str(round(SILENT_SECONDS * 1_000_000))}
+        environment |= {SOCKET: path, WATCHDOG: str(SILENT_AFTER // MICROSECOND)}
         child.reported_role = STARTING
         child.served = False
         child.probe_at = 0.0
@@ -319,7 +320,7 @@ class Supervisor:
             if self._control is not None:
                 self._control.record(child.name, role)
             if self._show_at is None:
-                self._show_at = time.monotonic() + _SETTLE_SECONDS
+                self._show_at = time.monotonic() + _SETTLE_TIME / SECOND
 
     def _died(self, child: Child, status: int) -> None:
         child.process = None
@@ -335,9 +336,9 @@ class Supervisor:
             raise QuorateError(f"{child.name} does not start; its log {child.log} ends with: {last}")
         # Back off only for a child that dies without ever serving.
         delay, child.backoff = (
-            (child.role_probe.pause if child.role_probe is not None else 0.0, FIRST_BACKOFF)
+            (child.role_probe.pause if child.role_probe is not None else 0.0, FIRST_BACKOFF / SECOND)
             if child.served
-            else (child.backoff, min(child.backoff * 2, _LAST_BACKOFF))
+            else (child.backoff, min(child.backoff * 2, _LAST_BACKOFF / SECOND))
         )
         child.restart_at = time.monotonic() + delay
         self._set_role(child, DOWN)
@@ -368,13 +369,13 @@ class Supervisor:
         for child in running:
             _signal(child, signal.SIGTERM)
             _signal(child, signal.SIGCONT)  # it may have been paused
-        again = time.monotonic() + _RESEND_SECONDS
+        again = time.monotonic() + _RESEND_INTERVAL / SECOND
         while any(child.process is not None and child.process.poll() is None for child in running):
             now = time.monotonic()
             if now >= deadline:
                 break
             if now >= again:
-                again = now + _RESEND_SECONDS
+                again = now + _RESEND_INTERVAL / SECOND
                 for child in running:
                     if child.role_probe is not None:
                         _signal(child, signal.SIGTERM)

@@ -15,15 +15,15 @@ from weakref import WeakSet
 
 from quorate.common.environment import Environment
 from quorate.common.metrics import Family, counter, lines
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MINUTE, SECOND
 
 METRIC: Final = "quorate_internal_errors"
 DESCRIPTION: Final = "Unexpected exceptions; the log has their tracebacks"
 REPEATED: Final = 3
-WINDOW_S: Final = 300
-"""A node with ``REPEATED`` internal errors within this many seconds is reported as failing."""
+WINDOW: Final = 5 * MINUTE
+"""A node with ``REPEATED`` internal errors within this time is reported as failing."""
 GRACE: Final = 5 * SECOND
-"""Nanoseconds for which a request may still get its normal response after an internal error."""
+"""The time for which a request may still get its normal response after an internal error."""
 
 _log = logging.getLogger(__name__)
 _total = 0
@@ -37,13 +37,13 @@ def total() -> int:
 
 
 def repeated() -> int:
-    """Return the number of internal errors in the last ``WINDOW_S`` seconds, up to 10,000.
+    """Return the number of internal errors in the last ``WINDOW``, up to 10,000.
 
     Fewer than ``REPEATED`` are reported as 0.
     """
     if len(_times) < REPEATED:
         return 0
-    since = time.monotonic() - WINDOW_S
+    since = time.monotonic() - WINDOW // SECOND
     count = sum(at >= since for at in tuple(_times))
     return count if count >= REPEATED else 0
 

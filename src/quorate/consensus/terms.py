@@ -24,7 +24,7 @@ TERMS_MAX: Final = 1024
 _END: Final = Struct(">Q")
 _TERM: Final = Struct(">QQQQB")
 _VOTERS_MAX: Final = 255
-_SECONDS_MAX: Final = 1 << 37
+_TIMESTAMP_MAX: Final = 1 << 37
 
 
 class Term(NamedTuple):
@@ -48,7 +48,7 @@ class Term(NamedTuple):
     def __str__(self) -> str:
         if not self.began_ms:
             return f"{self.id:016x}"
-        began = datetime.fromtimestamp(min(self.began_ms // 1000, _SECONDS_MAX), UTC)
+        began = datetime.fromtimestamp(min(self.began_ms // 1000, _TIMESTAMP_MAX), UTC)
         return f"{self.id:016x} of {began:%Y-%m-%d %H:%M:%S} UTC"
 
 

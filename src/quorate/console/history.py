@@ -6,16 +6,18 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from typing import Any, Final, TypeVar
 
+from quorate.common.time_units import MINUTE, SECOND
+
 _T = TypeVar("_T")
 Points = tuple[list[float], list[float | None]]
 """The times in seconds since the Unix epoch, and the value at each."""
 
-_SPAN_S: Final = 300.0
-_STEP_S: Final = 1.0
+_SPAN: Final = 5 * MINUTE
+_STEP: Final = 1 * SECOND
 """The minimum time between two samples, and between two runs of a query, however many browsers are open."""
 _PLOTS_MAX: Final = 100
-_WAIT_S: Final = 1.0
-_STALE_S: Final = 10.0
+_WAIT: Final = 1 * SECOND
+_STALE_AFTER: Final = 10 * SECOND
 
 
 class _Series:
@@ -30,7 +32,7 @@ class _Series:
             self.samples.append((round(now, 2), round(value, 2)))
         elif self.samples and self.samples[-1][1] is not None:
             self.samples.append((round(now, 2), None))
-        while self.samples and self.samples[0][0] < now - _SPAN_S:
+        while self.samples and self.samples[0][0] < now - _SPAN / SECOND:
             self.samples.popleft()
 
     def points(self) -> Points:
@@ -56,7 +58,7 @@ class Plots:
     def gauge(self, name: Hashable, value: float | None) -> Points:
         """Add a value, and return the plot. None is an unknown value, and leaves a gap."""
         series, now = self._get(name), self._clock()
-        if now - series.sampled_at >= _STEP_S:
+        if now - series.sampled_at >= _STEP / SECOND:
             series.add(now, value)
         return series.points()
 
@@ -64,9 +66,9 @@ class Plots:
         """Add the counters' total growth per second, and return the plot. A new or reset counter adds nothing."""
         series, now = self._get(name), self._clock()
         elapsed = now - series.sampled_at
-        if elapsed >= _STEP_S:
+        if elapsed >= _STEP / SECOND:
             growth = sum(max(count - series.counters.get(key, count), 0) for key, count in counters.items())
-            series.add(now, growth / elapsed if elapsed < _SPAN_S else None)
+            series.add(now, growth / elapsed if elapsed < _SPAN / SECOND else None)
             series.counters = counters
         return series.points()
 
@@ -84,13 +86,13 @@ class Recent:
         If it takes more than a second, it continues, and the previous result is used unless that is ten seconds old.
         Without such a result, return None, or with ``wait``, wait for the query.
         """
-        if self._age(name) >= _STEP_S:
+        if self._age(name) >= _STEP / SECOND:
             if name not in self._running:
                 self._running[name] = asyncio.create_task(query())
                 self._running[name].add_done_callback(lambda task: self._done(name, task))
-            usable = self._age(name) < _STALE_S - _WAIT_S
-            await asyncio.wait([self._running[name]], timeout=None if wait and not usable else _WAIT_S)
-        return self._finished[name][1].result() if self._age(name) < _STALE_S else None
+            usable = self._age(name) < _STALE_AFTER / SECOND - _WAIT / SECOND
+            await asyncio.wait([self._running[name]], timeout=None if wait and not usable else _WAIT / SECOND)
+        return self._finished[name][1].result() if self._age(name) < _STALE_AFTER / SECOND else None
 
     def _age(self, name: str) -> float:
         return time.monotonic() - self._finished[name][0] if name in self._finished else float("inf")

@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.console.progress import epoch, lag, progress_of
 from quorate.net.oneshot import OneShot
 
-TIMEOUT_MS: Final = 2000
+TIMEOUT: Final = 2 * SECOND
 """The timeout for connecting. The same time again is allowed for the response."""
 SERVING: Final = "serving"
 
@@ -55,7 +56,7 @@ async def _probe(env: Environment, service: Service, address: Address) -> list[b
             if not future.done():
                 future.set_result(response)
 
-        OneShot(env, address, probe.request, probe.is_complete, TIMEOUT_MS, finish)
+        OneShot(env, address, probe.request, probe.is_complete, TIMEOUT // MILLISECOND, finish)
         return future
 
     return await asyncio.gather(*map(send, service.probes + service.measure.probes))

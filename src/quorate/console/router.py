@@ -9,6 +9,7 @@ from importlib.resources.abc import Traversable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl
 
+from quorate.common.time_units import SECOND
 from quorate.console.query import ROOT, Query
 from quorate.console.sources import Sources
 from quorate.errors import ConfigError, QuorateError, UsageError
@@ -35,7 +36,7 @@ _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
 _RULES: Final = "faults/rules"
 _FAULT_METHODS: Final = {"faults": ("POST",), _RULES: ("POST", "DELETE")}
-_TIMEOUT_S: Final = 25.0
+_TIMEOUT: Final = 25 * SECOND
 _REQUESTS_MAX: Final = 32
 """The number of pages that may be loading, including those whose browser has left."""
 
@@ -156,7 +157,7 @@ class Console:
             module, _, name = section.views[query.path].partition(".")
             # A view is imported on first use, and off the loop, because a registry node also serves clients.
             views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with asyncio.timeout(_TIMEOUT / SECOND):
                 if request.method == "POST":
                     await views.submit(self.sources, Query(query.path, parse_qsl(request.body.decode("latin-1"))))
                     return Response(303, headers=(("Location", query.here()), *_PRIVATE))
@@ -168,7 +169,10 @@ class Console:
             status = 200
         except (QuorateError, TimeoutError) as error:
             status, heading = _classify(error)
-            name, found = "error", {"heading": heading, "reason": str(error) or f"no response within {_TIMEOUT_S:g} s"}
+            name, found = (
+                "error",
+                {"heading": heading, "reason": str(error) or f"no response within {_TIMEOUT / SECOND:g} s"},
+            )
         return await self._page(request, query, section or _SECTIONS[0], status, name, found)
 
     async def _page(

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.console.query import ROOT
 from quorate.console.router import Console
 from quorate.console.sources import Sources
@@ -15,7 +16,7 @@ from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
-IDLE_S: Final = 30.0
+IDLE_TIMEOUT: Final = 30 * SECOND
 """The time without a request after which the console closes its connections. No page takes this long to load."""
 _BODY_MAX: Final = 4096
 _FORM_MAX: Final = 8 << 20
@@ -31,7 +32,7 @@ class ConsoleServer:
         host: The name by which browsers reach it, besides addresses and ``localhost``.
         token: The token that browsers must present once as ``?token=``, and then as a cookie. Empty means none.
         connect: Returns new clients, which are not connected yet.
-        exit_when_idle: Whether to end the process after ``IDLE_S``, because a supervisor starts it on demand.
+        exit_when_idle: Whether to end the process after ``IDLE_TIMEOUT``, because a supervisor starts it on demand.
     """
 
     def __init__(
@@ -51,7 +52,7 @@ class ConsoleServer:
         self._exit_when_idle = exit_when_idle
         self._console = Console(self._connect())
         self._closing: asyncio.Task[None] | None = None
-        self._timer = env.loop.call_later(IDLE_S, self._idle)
+        self._timer = env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
         max_body = _BODY_MAX if self._console.sources.writers is None else _FORM_MAX
         http = HttpServer(env, OriginCheck([host]).protect(self._route), max_body=max_body)
         self._listener = env.listen_on([listener], http.accept)
@@ -60,7 +61,7 @@ class ConsoleServer:
         if self._token and (response := self._authenticate(request)) is not None:
             return response
         self._timer.cancel()
-        self._timer = self._env.loop.call_later(IDLE_S, self._idle)
+        self._timer = self._env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
         return self._console.route(request)
 
     def _authenticate(self, request: Request) -> Response | None:
@@ -77,7 +78,7 @@ class ConsoleServer:
 
     def _idle(self) -> None:
         if any(job.state != "stopped" for job in self._console.sources.jobs.values()):
-            self._timer = self._env.loop.call_later(IDLE_S, self._idle)
+            self._timer = self._env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
         elif self._exit_when_idle:
             self._env.end(0)
         else:

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from quorate.common.time_units import HOUR, MILLISECOND, MINUTE, SECOND
 from quorate.console.sources import Sources
 from quorate.console.writer_targets import PREFIX, Target
 from quorate.errors import QuorateError
@@ -24,15 +25,14 @@ from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFo
 
 log = logging.getLogger(__name__)
 
-_RUN_S: Final = 600.0
-_ENDING_S: Final = 60.0
+_RUN_TIME: Final = 10 * MINUTE
+_ENDING_TIMEOUT: Final = 1 * MINUTE
 """The time for which the last read-back and the deletion are retried."""
-_WRITE_PAUSE_S: Final = 0.1
-_READ_PAUSE_S: Final = 1.0
-_SLOW_S: Final = 0.5
+_READ_PAUSE: Final = 1 * SECOND
+_SLOW_AFTER: Final = 500 * MILLISECOND
 """A write that takes this long counts as an outage, because some clients wait for a leader instead of failing."""
 _NAME: Final = re.compile(rf"{PREFIX}(\d{{10}})-[0-9a-f]{{8}}")
-_ABANDONED_S: Final = 3600
+_ABANDONED_AFTER: Final = 1 * HOUR
 """Data of this age was left by a console that was killed. Newer data may belong to another console."""
 
 
@@ -59,14 +59,14 @@ class Writer:
         self._waiting_since = 0.0
         """The start of the first write since the last acknowledgement, or 0."""
         self._markers = itertools.count(1)
-        self._until = time.monotonic() + _RUN_S
+        self._until = time.monotonic() + _RUN_TIME / SECOND
         self._task = asyncio.create_task(self._run())
 
     @property
     def unavailable(self) -> bool:
         """Whether the latest write has failed or is slow."""
         since = self._waiting_since
-        return bool(since) and ("write" in self.errors or time.time() - since >= _SLOW_S)
+        return bool(since) and ("write" in self.errors or time.time() - since >= _SLOW_AFTER / SECOND)
 
     @property
     def outages(self) -> list[tuple[float, float]]:
@@ -90,9 +90,9 @@ class Writer:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._keep_writing())
                 while time.monotonic() < self._until:
-                    await asyncio.sleep(_READ_PAUSE_S)
+                    await asyncio.sleep(_READ_PAUSE / SECOND)
                     await self._attempt("read-back", self._read_back)
-            deadline = time.monotonic() + _ENDING_S
+            deadline = time.monotonic() + _ENDING_TIMEOUT / SECOND
             if self.acknowledged:
                 await self._retry("read-back", self._read_back, lambda: deadline)
             await self._retry("deletion", self._delete, lambda: deadline)
@@ -120,11 +120,11 @@ class Writer:
         while not await self._attempt(activity, action):
             if time.monotonic() >= deadline():
                 return
-            await asyncio.sleep(_READ_PAUSE_S)
+            await asyncio.sleep(_READ_PAUSE / SECOND)
 
     async def _create(self) -> None:
         for name in await self.target.names():
-            if (match := _NAME.fullmatch(name)) and int(match[1]) < time.time() - _ABANDONED_S:
+            if (match := _NAME.fullmatch(name)) and int(match[1]) < time.time() - _ABANDONED_AFTER // SECOND:
                 await self._delete(name)
         with suppress(AlreadyExistsError):  # The response to an earlier attempt was lost.
             await self.target.create()
@@ -137,7 +137,7 @@ class Writer:
         while time.monotonic() < self._until:
             self.state, self._waiting_since = "writing", self._waiting_since or time.time()
             self.failed += not await self._attempt("write", self._write)
-            await asyncio.sleep(_WRITE_PAUSE_S)
+            await asyncio.sleep(0.1)
         self.state, self.ended = "stopping", time.time()
 
     async def _write(self) -> None:

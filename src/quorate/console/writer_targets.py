@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import ClassVar, Final
 
 from quorate.cluster.services.sentinel import MASTER
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.console.sources import Sources, require
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.kafka import KafkaClient
@@ -15,7 +16,7 @@ from quorate.kv.client.records import delete_prefix
 from quorate.sentinel.protocol import resp
 
 PREFIX: Final = "quorate-writer-"
-_REPLICATION_MS: Final = 1000
+_REPLICATION_TIMEOUT: Final = 1 * SECOND
 """The time that a server may wait for its replicas. It is below the timeouts of the console's clients."""
 
 
@@ -84,7 +85,7 @@ class KafkaTarget(Target):
         address = self._leaders.pop(client, "") or await self._leader(client)
         data = batches.build([batches.Record(None, value.encode(), time.time_ns() // 1_000_000)])
         rows = [{"name": self.name, "partition_data": [{"index": 0, "records": data}]}]
-        message = {"acks": acks, "timeout_ms": _REPLICATION_MS, "topic_data": rows}
+        message = {"acks": acks, "timeout_ms": _REPLICATION_TIMEOUT // MILLISECOND, "topic_data": rows}
         response = await client.request(address, Api.PRODUCE, message)
         check(response["responses"][0]["partition_responses"][0], f"produce to {address}")
         return address
@@ -177,7 +178,7 @@ class RedisTarget(Target):
 
     async def write(self, value: str) -> None:
         locate, self._failed = self._failed, True
-        wait = [("WAIT", "1", str(_REPLICATION_MS))] * (self.mode == "WAIT")
+        wait = [("WAIT", "1", str(_REPLICATION_TIMEOUT // MILLISECOND))] * (self.mode == "WAIT")
         master, reply = await self._execute(("SADD", self.name, value), *wait, locate=locate)
         if wait and not reply:
             raise UnreachableError(f"no replica of {master} has confirmed the write")

@@ -7,7 +7,8 @@ from typing import Any
 
 from kafka import KafkaProducer
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.testing import Cluster, KafkaService
 
 BATCH = 100
@@ -33,7 +34,7 @@ class Topic:
     def flush(self) -> None:
         """Wait until all records are acknowledged."""
         for future in self.futures:
-            future.get(TIMEOUT_S)
+            future.get(TIMEOUT / SECOND)
 
     def await_replicas(self) -> None:
         def in_sync() -> bool:

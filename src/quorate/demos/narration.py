@@ -18,6 +18,7 @@ from datetime import datetime
 from importlib import resources
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import QuorateError
 
 if TYPE_CHECKING:
@@ -26,12 +27,11 @@ if TYPE_CHECKING:
 Value = TypeVar("Value")
 
 LANGUAGES: Final = ("en", "zh")
-TIMEOUT_S: Final = 60.0
+TIMEOUT: Final = 1 * MINUTE
 """The time limit for anything that a demo waits for. A busy machine needs far longer than an idle one."""
 BOLD, DIM, RED, GREEN, CYAN = "1", "2", "31", "32", "36"
 
-_READING_S: Final = 0.9
-_POLL_S: Final = 0.02
+_POLL_INTERVAL: Final = 20 * MILLISECOND
 _LOG_LINE: Final = re.compile(
     r"(?:(?P<quorate>\S+ \S+) \[myid:\d+\] \w+ +\S+:|\d+:X (?P<redis>\d+ \w+ \d+ \S+) .) (?P<message>.*)\n"
 )
@@ -90,7 +90,7 @@ class Demo:
         """Explain the next step. In a terminal, leave time to read it."""
         self._print(f"   {translate(self.language, text, **values)}")
         if sys.stdout.isatty():
-            time.sleep(_READING_S)
+            time.sleep(0.9)
 
     def event(self, source: "str | Member", text: str, /, **values: object) -> None:
         """Print something that has just happened to a client or a member."""
@@ -109,13 +109,13 @@ class Demo:
         self._verdict(holds, "✓", GREEN, translate(self.language, text, **values))
 
     def wait_for(self, poll: Callable[[], Value | None], goal: str) -> Value:
-        """Return the first true result of ``poll``. Raises CheckFailedError with the ``goal`` after ``TIMEOUT_S``."""
-        deadline = time.monotonic() + TIMEOUT_S
+        """Return the first true result of ``poll``. Raises CheckFailedError with the ``goal`` after ``TIMEOUT``."""
+        deadline = time.monotonic() + TIMEOUT / SECOND
         while not (found := poll()):
             if time.monotonic() > deadline:
                 goal = translate(self.language, goal)
                 raise CheckFailedError(translate(self.language, "timed out while waiting for {goal}", goal=goal))
-            time.sleep(_POLL_S)
+            time.sleep(_POLL_INTERVAL / SECOND)
         return found
 
     @contextmanager
@@ -139,7 +139,7 @@ class Demo:
             names: Texts to replace in the log lines before the search, such as addresses.
 
         Raises:
-            CheckFailedError: One of ``until`` has not appeared after ``TIMEOUT_S``.
+            CheckFailedError: One of ``until`` has not appeared after ``TIMEOUT``.
         """
         printed: set[tuple[str, str]] = set()
         missing = set(until)
@@ -159,7 +159,7 @@ class Demo:
                     return
 
         def poll() -> None:
-            while not stopped.wait(_POLL_S):
+            while not stopped.wait(_POLL_INTERVAL / SECOND):
                 self._print()
 
         stopped = threading.Event()

@@ -4,7 +4,8 @@ import itertools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.kv.client import ConflictError, Item
 from quorate.kv.client.sync import Client
 from quorate.optimistic import Retry
@@ -30,13 +31,17 @@ def increment(kv: Client) -> None:
 
 
 def run(demo: Demo) -> None:
-    with Cluster(kv=3) as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT_S) as kv, ThreadPoolExecutor() as threads:
+    with (
+        Cluster(kv=3) as cluster,
+        Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as kv,
+        ThreadPoolExecutor() as threads,
+    ):
 
         def count(step: Callable[[Client], None]) -> dict[str, int]:
             """Let several clients repeat ``step`` at the same time, and return the counts."""
 
             def write() -> None:
-                with Client(cluster.kv.hosts, timeout=TIMEOUT_S) as own:
+                with Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as own:
                     for _ in range(EACH):
                         step(own)
 
@@ -54,7 +59,7 @@ def run(demo: Demo) -> None:
         demo.say("Two clients both read the counter before either writes.")
         kv.delete("counter")
         kv.put("counter", b"0")
-        with Client(cluster.kv.hosts, timeout=TIMEOUT_S) as other:
+        with Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as other:
             first, second = read(kv), read(other)
             for name, item in (("client-1", first), ("client-2", second)):
                 demo.event(name, "reads {value} at version {version}", value=int(item.value), version=item.version)
@@ -69,14 +74,14 @@ def run(demo: Demo) -> None:
         total = int(read(kv).value)
         demo.check(total == 2, "{made} increments, and the counter is {total}", made=2, total=total)
         demo.say("The {writers} clients run again, and retry after each conflict.", writers=WRITERS)
-        retry = Retry(deadline=TIMEOUT_S)
+        retry = Retry(deadline=TIMEOUT / SECOND)
         found = count(retry(increment)) | {"conflicts": retry.metrics.conflicts}
         exact = found["total"] == found["made"] and found["conflicts"] > 0
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
 
         demo.part("A fault: the store's leader dies in the middle")
         demo.say("The clients go on with the new leader. No increment may be lost, or counted twice.")
-        retry, calls = Retry(deadline=TIMEOUT_S), itertools.count()
+        retry, calls = Retry(deadline=TIMEOUT / SECOND), itertools.count()
 
         def increment_with_fault(own: Client) -> None:
             if next(calls) == EACH:

@@ -1,6 +1,7 @@
 """Multi-Paxos: a value that a majority has accepted is chosen, and every later leader keeps it."""
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.kv.client import DeadlineExceededError
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, Kv
@@ -36,7 +37,7 @@ def run(demo: Demo) -> None:
     with Cluster(kv=1) as first, Cluster(kv=1) as second:
         owners = set()
         for name, server, cluster in (("alice", "server-1", first), ("bob", "server-2", second)):
-            with Client(cluster.kv.hosts, timeout=TIMEOUT_S) as kv:
+            with Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as kv:
                 kv.put("seat/7", name.encode(), version=0)  # only if the key does not exist
                 demo.event(server, "confirms seat 7 for {name}", name=name)
                 owners |= {item.value for item in kv.list("seat/")}
@@ -45,17 +46,19 @@ def run(demo: Demo) -> None:
     demo.part("The mechanism: a majority elects a leader, and a majority accepts each value")
     demo.say("Three members start. Phase 1 is needed only once for each leader.")
     members = Kv(3, config={"kv.election_timeout_ms": 2000})  # slow enough to watch
-    with Cluster(kv=members, log_level="debug") as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT_S) as kv:
+    with Cluster(kv=members, log_level="debug") as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as kv:
         store, chosen = cluster.kv, {}
 
-        def book(client: Client, key: str, name: bytes, timeout: float = TIMEOUT_S) -> None:
+        def book(client: Client, key: str, name: bytes, timeout: float = TIMEOUT / SECOND) -> None:
             client.put(key, name, version=0, timeout=timeout)
             chosen[key] = name
 
         def check_copies() -> None:
             copies = []
             for member in store:
-                with Client(member.address, timeout=TIMEOUT_S) as one:  # Any member serves reads from its own copy.
+                with Client(
+                    member.address, timeout=TIMEOUT / SECOND
+                ) as one:  # Any member serves reads from its own copy.
                     copies.append({item.key: item.value for item in one.list()})
             present = sum(all(copy.get(key) == value for copy in copies) for key, value in chosen.items())
             text = "{count} acknowledged, {present} present on all three members"
@@ -85,12 +88,12 @@ def run(demo: Demo) -> None:
                 demo.event("client", "the write of {key} has no majority, and times out", key="seat/8")
             new = store.leader
         demo.say("The majority goes on, and gives seat 8 to Bob. Then the network is repaired.")
-        with Client(new.address, timeout=TIMEOUT_S) as majority:
+        with Client(new.address, timeout=TIMEOUT / SECOND) as majority:
             book(majority, "seat/8", b"bob")
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
         with demo.following(store, REPLICATION, until=["AcceptSync"]):
             store.heal()
-            with Client(old.address, timeout=TIMEOUT_S) as repaired:
+            with Client(old.address, timeout=TIMEOUT / SECOND) as repaired:
                 (seat,) = repaired.list("seat/8")
             demo.event(old, "now has {name} for seat 8", name=seat.value.decode())
         check_copies()

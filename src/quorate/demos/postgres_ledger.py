@@ -4,18 +4,19 @@ import tempfile
 from pathlib import Path
 
 from quorate.common.extras import importing
+from quorate.common.time_units import SECOND
 from quorate.demos import TABLE_MARKER
 from quorate.errors import QuorateError
 
 with importing("postgres", "--postgres"):
     import psycopg
 
-_CONNECT_SECONDS = 10
+_CONNECT_TIMEOUT = 10 * SECOND
 
 
 def _execute(address: str, statement: str) -> list[tuple[object, ...]]:
     try:
-        with psycopg.connect(address, autocommit=True, connect_timeout=_CONNECT_SECONDS) as connection:
+        with psycopg.connect(address, autocommit=True, connect_timeout=_CONNECT_TIMEOUT // SECOND) as connection:
             cursor = connection.execute(statement.encode())
             return cursor.fetchall() if cursor.description else []
     except psycopg.Error as error:
@@ -46,4 +47,4 @@ def drop(address: str, run_id: str) -> None:
     _execute(address, f"select pg_terminate_backend(pid, 5000) from {sessions}")
     for (name,) in _execute(address, f"select gid from pg_prepared_xacts where gid like 'q.demo-{run_id}.%'"):
         _execute(address, f"rollback prepared '{name}'")
-    _execute(address, f"set lock_timeout = '{_CONNECT_SECONDS}s'; drop table if exists {table}")
+    _execute(address, f"set lock_timeout = '{_CONNECT_TIMEOUT // SECOND}s'; drop table if exists {table}")

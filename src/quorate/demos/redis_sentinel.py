@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from redis import Redis, Sentinel
 from redis.client import Pipeline
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.sentinel.client import OutcomeUnknownError, execute_confirmed
 from quorate.testing import Cluster, SentinelService
 
@@ -34,7 +35,7 @@ def deployment() -> Iterator[tuple[SentinelService, Redis]]:
     """Start three sentinels, a master and two replicas. The client asks the sentinels for the master's address."""
     with Cluster(sentinel=3) as cluster:
         sentinels = cluster.sentinel
-        with Sentinel(**sentinels.redis_py_config(), socket_timeout=2 * TIMEOUT_S).master_for(
+        with Sentinel(**sentinels.redis_py_config(), socket_timeout=2 * TIMEOUT / SECOND).master_for(
             sentinels.master_name
         ) as client:
             yield sentinels, client
@@ -75,7 +76,7 @@ def run(demo: Demo) -> None:
     demo.say("The master acknowledges each write at once, and sends it to its two replicas later.")
     with deployment() as (sentinels, client):
         # These writes are old enough to be on the replicas.
-        execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT_S)
+        execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
         demo.event("client", "{count} writes are acknowledged", count=BATCH)
         break_replication(demo, sentinels, client)
         orders(client, BATCH).execute()
@@ -97,7 +98,7 @@ def run(demo: Demo) -> None:
                 view = sentinel.info("sentinel")["master0"]
             known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
             demo.event(member, "watches the master {master} and {replicas} replicas", **known)
-        confirmed = BATCH * confirm(demo, orders(client, 0), 2, TIMEOUT_S)
+        confirmed = BATCH * confirm(demo, orders(client, 0), 2, TIMEOUT / SECOND)
 
         demo.part("A fault: the failover of part 1, now with WAIT")
         demo.say("The client now notices that its writes are unsafe, and repeats them after the failover.")
@@ -112,7 +113,7 @@ def run(demo: Demo) -> None:
             master.kill()
             demo.event(sentinels.master, "is the new master")
         demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
-        confirmed += BATCH * confirm(demo, orders(client, confirmed), 1, TIMEOUT_S)
+        confirmed += BATCH * confirm(demo, orders(client, confirmed), 1, TIMEOUT / SECOND)
         present = client.scard("orders")
     text = "{count} confirmed by WAIT, {present} present on the new master"
     demo.check(present == confirmed == 2 * BATCH, text, count=confirmed, present=present)

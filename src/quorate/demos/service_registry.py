@@ -15,18 +15,19 @@ from typing import Any
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.testing import Cluster, Member
 
 PATH = "/services/web"
-SESSION_S = 4
+SESSION_TIMEOUT = 4 * SECOND
 CALLS = 30
 
 
 def connect(hosts: str, session_s: float) -> KazooClient:
-    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT_S)
+    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT / SECOND)
     zk = KazooClient(hosts, timeout=session_s, connection_retry=retry, command_retry=retry)
-    zk.start(TIMEOUT_S)
+    zk.start(TIMEOUT / SECOND)
     return zk
 
 
@@ -36,7 +37,11 @@ def instance(hosts: str, name: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
         record = json.dumps({"name": "web", "id": name, "address": host, "port": port}).encode()
-        zk, connected, parent = connect(hosts, SESSION_S), threading.Event(), multiprocessing.parent_process()
+        zk, connected, parent = (
+            connect(hosts, SESSION_TIMEOUT // SECOND),
+            threading.Event(),
+            multiprocessing.parent_process(),
+        )
         zk.add_listener(lambda state: connected.set() if state == "CONNECTED" else None)
         connected.set()
         while parent and parent.is_alive():
@@ -57,7 +62,7 @@ def failed_calls(ports: list[int]) -> int:
 
 def get(member: Member, path: str) -> Any:
     """Return the JSON of one of the registry's HTTP APIs, or None if the request fails."""
-    connection = HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT_S)
+    connection = HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT / SECOND)
     connection.request("GET", path, headers={"Accept": "application/json", "Connection": "close"})
     with connection.getresponse() as response:
         return json.load(response) if response.status == 200 else None
@@ -94,7 +99,10 @@ def run(demo: Demo) -> None:
         demo.anomaly(failed > 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
 
         demo.part("The mechanism: ephemeral znodes, and a watch on their parent")
-        demo.say("An instance stays listed until its session has been silent for {seconds} s.", seconds=SESSION_S)
+        demo.say(
+            "An instance stays listed until its session has been silent for {seconds} s.",
+            seconds=SESSION_TIMEOUT // SECOND,
+        )
         watched: list[str] = []
 
         def changed(names: list[str]) -> None:

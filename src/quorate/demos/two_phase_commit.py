@@ -10,7 +10,8 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 from quorate.transactions import AbortedError, Branch, Kv, Participant, Postgres, VotedNoError
@@ -75,7 +76,9 @@ class Program:
             participant.demo = self.demo
         return Coordinator(self.decisions, participants, space=f"demo-{self.demo.id}", sweep_every=None, watch=watch)
 
-    def transfer(self, crash: str = "", timeout: float = TIMEOUT_S, meanwhile: Callable[[], object] = object) -> None:
+    def transfer(
+        self, crash: str = "", timeout: float = TIMEOUT / SECOND, meanwhile: Callable[[], object] = object
+    ) -> None:
         """Move 30 from Alice to Bob, in one transaction."""
         with self.coordinator(crash) as coordinator, coordinator.transaction(timeout) as tx:
             bank_a, bank_b = tx.enlist("bank-a"), tx.enlist("bank-b")
@@ -86,7 +89,7 @@ class Program:
             meanwhile()
 
     def transfer_in_two_writes(self) -> None:
-        with Client(self.bank_a, timeout=TIMEOUT_S) as bank_a:
+        with Client(self.bank_a, timeout=TIMEOUT / SECOND) as bank_a:
             balance = int(bank_a.list()[0].value) - 30
             bank_a.put("alice", b"%d" % balance)
         self.demo.event("bank-a", "Alice now has {balance}", balance=balance)
@@ -107,7 +110,7 @@ def until_killed(function: Callable[..., None], *arguments: object) -> None:
     """Call a function in a new process, which must die of SIGKILL."""
     process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
     process.start()
-    process.join(2 * TIMEOUT_S)
+    process.join(2 * TIMEOUT / SECOND)
     assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
@@ -120,8 +123,8 @@ def run(demo: Demo) -> None:
         Cluster(kv=1) as a,
         Cluster(kv=1) as b,
         Cluster(kv=3) as log,
-        Client(a.kv.hosts, timeout=TIMEOUT_S) as bank_a,
-        Client(b.kv.hosts, timeout=TIMEOUT_S) as bank_b,
+        Client(a.kv.hosts, timeout=TIMEOUT / SECOND) as bank_a,
+        Client(b.kv.hosts, timeout=TIMEOUT / SECOND) as bank_b,
     ):
         program = Program(demo, a.kv.hosts, b.kv.hosts, log.kv.hosts)
 

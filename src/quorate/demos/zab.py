@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 
-from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT, Demo
 from quorate.testing import Cluster
 
 # These lines are in the members' debug logs. A zxid is the leader's epoch, followed by a counter of eight digits.
@@ -36,9 +37,9 @@ WRITES = 500
 
 @contextmanager
 def connect(hosts: str) -> Iterator[KazooClient]:
-    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT_S)
+    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT / SECOND)
     zk = KazooClient(hosts, timeout=30, connection_retry=retry, command_retry=retry)
-    zk.start(TIMEOUT_S)
+    zk.start(TIMEOUT / SECOND)
     try:
         yield zk
     finally:

@@ -7,11 +7,12 @@ clients need: its service name as ``vipAddress``, by which Spring Cloud looks it
 from collections.abc import Mapping
 from typing import Any, Final
 
+from quorate.common.time_units import SECOND
 from quorate.eureka.statuses import SOURCE, UNKNOWN, status
 from quorate.registry.state.records import Instance
 
-RENEWAL_S: Final = 30
-DURATION_S: Final = 90
+RENEWAL_INTERVAL: Final = 30 * SECOND
+LEASE_DURATION: Final = 90 * SECOND
 LOCALHOST: Final = "127.0.0.1"
 
 DATA_CENTER_CLASS: Final = "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"
@@ -89,8 +90,8 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
     result["countryId"] = known.get("countryId", 1)
     result["dataCenterInfo"] = known.get("dataCenterInfo", _OWN_DATA_CENTER)
     result["leaseInfo"] = {
-        "renewalIntervalInSecs": known.get("renewalIntervalInSecs", RENEWAL_S),
-        "durationInSecs": known.get("durationInSecs", DURATION_S),
+        "renewalIntervalInSecs": known.get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND),
+        "durationInSecs": known.get("durationInSecs", LEASE_DURATION // SECOND),
         "registrationTimestamp": since,
         "lastRenewalTimestamp": max(since, instance.modified_ms),
         "evictionTimestamp": 0,

@@ -16,7 +16,7 @@ from zlib import crc32
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.eureka.applications import Applications
-from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty_timestamp
+from quorate.eureka.instance_info import RENEWAL_INTERVAL, app_name, dirty_timestamp
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError
 from quorate.eureka.settings import Peer
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 _TICK: Final = 1 * SECOND
 _BATCH_DELAY: Final = 50 * MILLISECOND
 _RETRY_DELAY: Final = 1 * SECOND
-_TIMEOUT_MS: Final = 5000
+_TIMEOUT: Final = 5 * SECOND
 _BATCH_MAX: Final = 250
 """The maximum number of items per request, as in Netflix's server."""
 _RESPONSE_MAX: Final = 64 << 20
@@ -89,7 +89,7 @@ class Peers:
             return
         self._ticks += 1
         for key, instance in self._registry.catalog.all().items():
-            every = instance.extra.get(SOURCE, {}).get("renewalIntervalInSecs", RENEWAL_S)
+            every = instance.extra.get(SOURCE, {}).get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND)
             if (self._ticks + crc32(key.id.encode())) % every == 0 and self._is_ours(instance):
                 for server in self._servers:
                     server.enqueue(instance, [_HEARTBEAT])
@@ -165,7 +165,9 @@ class _PeerNode:
     def _request(self, method: str, path: str, body: bytes, callback: ResponseCallback) -> Exchange:
         address = (self._peer.host, self._peer.port)
         path = self._peer.path + path
-        return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT_MS, callback, _RESPONSE_MAX)
+        return Exchange(
+            self._env, address, method, path, self._headers, body, _TIMEOUT // MILLISECOND, callback, _RESPONSE_MAX
+        )
 
     def _log_health(self, error: str) -> None:
         """Log when the peer becomes unreachable or reachable."""

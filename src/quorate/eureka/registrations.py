@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
+from quorate.common.time_units import SECOND
+from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, LEASE_DURATION, RENEWAL_INTERVAL
 from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
 from quorate.registry.state.hosts import node_name
 from quorate.registry.state.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
@@ -62,7 +63,10 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
     if (country := number(present.get("countryId"), 1)) != 1:
         known["countryId"] = country
     lease = present.get("leaseInfo")
-    for name, default in (("renewalIntervalInSecs", RENEWAL_S), ("durationInSecs", DURATION_S)):
+    for name, default in (
+        ("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND),
+        ("durationInSecs", LEASE_DURATION // SECOND),
+    ):
         seconds = number(lease.get(name), default) if isinstance(lease, dict) else default
         if 0 < seconds < 1 << 31 and seconds != default:
             known[name] = seconds
@@ -72,7 +76,7 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
     known["lastDirtyTimestamp"] = number(present.get("lastDirtyTimestamp"), now)
     known["registrationTimestamp"] = now
     overridden = _status(present, "overriddenStatus", _status(present, "overriddenstatus", UNKNOWN))
-    ttl = known.get("durationInSecs", DURATION_S) * 1000
+    ttl = known.get("durationInSecs", LEASE_DURATION // SECOND) * 1000
     return Instance(
         service=app.lower(),
         id=id,

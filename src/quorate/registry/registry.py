@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MINUTE
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
@@ -36,7 +36,7 @@ __all__ = ["OUTCOME_UNKNOWN", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditRej
 
 UNKNOWN: Final = "there is no such instance, node or check"
 OUTPUT_EVERY: Final = 5 * MINUTE
-_START_TIMEOUT_MS: Final = 2000
+_START_TIMEOUT: Final = 2 * SECOND
 """A member that finds no leader for this time after its start serves stale reads from its disk."""
 
 Edit = Callable[[Instance | None], Instance | None]
@@ -105,7 +105,9 @@ class Registry:
     @property
     def loaded(self) -> bool:
         """Whether the catalog may serve stale reads: it has been current, or it has data and there is no leader."""
-        return self.barrier.passed or (self.service.leaderless_ms >= _START_TIMEOUT_MS and self.catalog.index > 1)
+        return self.barrier.passed or (
+            self.service.leaderless_ms >= _START_TIMEOUT // MILLISECOND and self.catalog.index > 1
+        )
 
     def start(self) -> None:
         """Start the health checks as soon as the catalog is current."""

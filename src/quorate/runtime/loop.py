@@ -11,6 +11,7 @@ from typing import Any
 import uvloop
 
 from quorate.common import internal_errors
+from quorate.common.time_units import SECOND
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import FAULTS, ServiceManager
@@ -22,7 +23,7 @@ Stopper = Callable[[Stopped], None]
 """Starts a graceful shutdown, and calls its argument when everything has stopped."""
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
-STOP_TIMEOUT_S = 10.0
+STOP_TIMEOUT = 10 * SECOND
 
 _GC_THRESHOLDS = (10_000, 1_000, 1_000_000)
 """The garbage collector's thresholds.
@@ -34,7 +35,7 @@ allocations minus deallocations, so several times as many objects are young if t
 """
 
 
-def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = STOP_TIMEOUT_S) -> int:
+def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = STOP_TIMEOUT / SECOND) -> int:
     """Run a server until SIGTERM, SIGINT or ``environment.end``, shut it down, and return the exit status.
 
     Args:

@@ -4,13 +4,14 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.loop_thread import LoopThread
 
 Value = TypeVar("Value")
 
-TIMEOUT_S: Final = 60.0
-"""The default timeout of a call, in seconds."""
+TIMEOUT: Final = 1 * MINUTE
+"""The default timeout of a call."""
 
 
 class BlockingClient:
@@ -19,7 +20,7 @@ class BlockingClient:
     def __init__(self) -> None:
         self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"))
 
-    def run(self, work: Coroutine[Any, Any, Value], timeout: float = TIMEOUT_S) -> Value:
+    def run(self, work: Coroutine[Any, Any, Value], timeout: float = TIMEOUT / SECOND) -> Value:
         """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError."""
 
         async def run() -> Value:

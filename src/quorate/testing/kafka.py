@@ -4,24 +4,23 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 from http.client import HTTPConnection
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services import HOST
 from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
+from quorate.common.time_units import SECOND
 from quorate.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
 from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Partition, Record
 from quorate.inspection.kafka.connections import RetriableError
 from quorate.testing import kafka_admin
-from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, Member
 from quorate.testing.specs import Kafka, text_of
 
 Value = TypeVar("Value")
-
-_POLL_S: Final = 0.02
 
 
 class KafkaService(HostsService):
@@ -39,10 +38,12 @@ class KafkaService(HostsService):
         login = Login("PLAIN", ADMIN, password) if password else None
 
         async def run() -> Value:
-            async with KafkaClient(self.hosts, tls=self.ssl_context(), login=login, timeout=TIMEOUT_S / 2) as client:
+            async with KafkaClient(
+                self.hosts, tls=self.ssl_context(), login=login, timeout=TIMEOUT / SECOND / 2
+            ) as client:
                 return await work(client)
 
-        return self._client.run(run(), TIMEOUT_S + extra_seconds)
+        return self._client.run(run(), TIMEOUT / SECOND + extra_seconds)
 
     # ---- Helpers
 
@@ -166,7 +167,7 @@ class KafkaService(HostsService):
                 reason = await missing(client)
                 if not reason or clock() >= until:
                     return reason
-                await asyncio.sleep(_POLL_S)
+                await asyncio.sleep(0.02)
 
         if reason := self._run(work, timeout):
             raise TimeoutError(f"after {timeout:g} s, {reason}")
@@ -191,7 +192,7 @@ class KafkaService(HostsService):
         offsets = {}
         for number, member in enumerate(self.members, 1):
             if member.pid:
-                with closing(HTTPConnection(HOST, member.ports["metrics"], timeout=TIMEOUT_S)) as connection:
+                with closing(HTTPConnection(HOST, member.ports["metrics"], timeout=TIMEOUT / SECOND)) as connection:
                     connection.request("GET", "/metrics")
                     lines = connection.getresponse().read().decode().splitlines()
                 for line in lines:

@@ -8,27 +8,28 @@ from typing import Any, ClassVar, Final, Protocol, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.cluster.services.table import ADMIN, KEY_STORE
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.tls.context import client_context
-from quorate.testing.blocking_client import TIMEOUT_S, BlockingClient
+from quorate.testing.blocking_client import TIMEOUT, BlockingClient
 from quorate.testing.faults import RequestFaults
 from quorate.testing.specs import Spec
 
 Value = TypeVar("Value")
 Part = TypeVar("Part", bound="Service")
 
-_PAUSE: Final = 0.002
-_PAUSE_MAX: Final = 0.05
+_PAUSE: Final = 2 * MILLISECOND
+_PAUSE_MAX: Final = 50 * MILLISECOND
 
 
 def wait_for(poll: Callable[[], Value | None], failure: str) -> Value:
     """Return the first true result of ``poll``. Raises ClusterError with ``failure`` after a minute."""
-    until, pause = time.monotonic() + TIMEOUT_S, _PAUSE
+    until, pause = time.monotonic() + TIMEOUT / SECOND, _PAUSE / SECOND
     while not (found := poll()):
         if time.monotonic() > until:
-            raise ClusterError(f"{failure} within {TIMEOUT_S:g} s")
+            raise ClusterError(f"{failure} within {TIMEOUT / SECOND:g} s")
         time.sleep(pause)
-        pause = min(2 * pause, _PAUSE_MAX)
+        pause = min(2 * pause, _PAUSE_MAX / SECOND)
     return found
 
 

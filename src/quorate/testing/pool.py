@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.cluster.services import HOST
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError
 from quorate.testing.cluster import Cluster
 from quorate.testing.connections import peer_ports
@@ -20,7 +21,7 @@ _RETIRED_MAX: Final = 4
 """The number of discarded clusters that keep running for their leftover clients."""
 _BLOCKED_MAX: Final = 32
 """The number of discarded clusters whose ports stay blocked."""
-_CLOSE_PAUSES_S: Final = (0.0, 0.005, 0.05)
+_CLOSE_PAUSES: Final = (0, 5 * MILLISECOND, 50 * MILLISECOND)
 """A client that was just closed may need a moment to close its connections."""
 
 
@@ -58,12 +59,12 @@ class PooledCluster:
         with suppress(QuorateError, OSError):
             if self.cluster.faults or not all(row["serves"] for row in self._parts.control.request("members")):
                 return False
-            for pause in _CLOSE_PAUSES_S:
-                time.sleep(pause)
+            for pause in _CLOSE_PAUSES:
+                time.sleep(pause / SECOND)
                 if not self._has_clients():
                     self.cluster.reset()
                     return self._state() == self._initial
-                if pause == _CLOSE_PAUSES_S[1]:
+                if pause == _CLOSE_PAUSES[1]:
                     gc.collect()  # Some clients disconnect only when they are collected.
         return False
 

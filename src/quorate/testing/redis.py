@@ -12,14 +12,15 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.sentinel import MASTER, STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol import resp
-from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Member, Service, wait_for
 
-_QUERY_TIMEOUT_S: Final = 1.0
+_QUERY_TIMEOUT: Final = 1 * SECOND
 """The timeout for one sentinel's view, which is asked again or replaced by the others'."""
 _PERIODS: Final = ("INFO-PERIOD", "PUBLISH-PERIOD")
-_DISCOVERY_PERIOD_MS: Final = 100
+_DISCOVERY_PERIOD: Final = 100 * MILLISECOND
 _MASTER_SETTINGS: Final = (b"name", b"port", b"quorum", b"down-after-milliseconds", b"failover-timeout")
 _MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num-other-sentinels")
 
@@ -35,7 +36,7 @@ class _RespService(Service):
         """The password of the sentinels and the Redis servers, or None."""
         return self._password(ADMIN) or None
 
-    def _command(self, address: str, *words: str, timeout: float = TIMEOUT_S) -> Any:
+    def _command(self, address: str, *words: str, timeout: float = TIMEOUT / SECOND) -> Any:
         """Return the reply to a command. Raises ClusterError for an error reply, or OSError."""
         commands = [*([("AUTH", self.password)] if self.password else []), words]
         host, port = split_host_port(address)
@@ -152,7 +153,9 @@ class SentinelService(_RespService):
         views = []
         for address in self.addresses:
             with suppress(OSError):
-                views.append(_mapping(self._command(address, "SENTINEL", "MASTER", MASTER, timeout=_QUERY_TIMEOUT_S)))
+                views.append(
+                    _mapping(self._command(address, "SENTINEL", "MASTER", MASTER, timeout=_QUERY_TIMEOUT / SECOND))
+                )
         return views
 
     def reset(self) -> None:
@@ -168,7 +171,7 @@ class SentinelService(_RespService):
 
         # With the usual periods, discovery takes up to ten seconds.
         usual = _mapping(self._command(self.addresses[0], "SENTINEL", "DEBUG"))
-        self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD_MS))
+        self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD // MILLISECOND))
         wait_for(ready, "the sentinels did not discover each other and the replicas")
         self._set_periods({name: int(usual[name.encode()]) for name in _PERIODS})
 

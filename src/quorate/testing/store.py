@@ -10,8 +10,9 @@ from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
 from quorate.common.address import split_host_port
+from quorate.common.time_units import SECOND
 from quorate.kv.client.aio import Client
-from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.faults import RequestFaults
 from quorate.testing.members import HostsService
 
@@ -98,9 +99,9 @@ class _Consul(HostsService):
         """Send a request to ``port``, or to the leader, which need not forward it. Raises ClusterError."""
         port, context = port or self.leader.ports["http"], self.ssl_context()
         connection = (
-            HTTPSConnection(self._host, port, timeout=TIMEOUT_S, context=context)
+            HTTPSConnection(self._host, port, timeout=TIMEOUT / SECOND, context=context)
             if context
-            else HTTPConnection(self._host, port, timeout=TIMEOUT_S)
+            else HTTPConnection(self._host, port, timeout=TIMEOUT / SECOND)
         )
         headers = {"X-Consul-Token": self.token} if self.token else {}
         try:
@@ -126,7 +127,7 @@ class KvService(_Consul):
 
     def _remains(self) -> object:
         async def status(address: str) -> dict[str, Any]:
-            async with Client(address, timeout=TIMEOUT_S, tls=self.ssl_context()) as client:
+            async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context()) as client:
                 return await client.status()
 
         shards = self._client.run(status(self.leader.address))["shards"]

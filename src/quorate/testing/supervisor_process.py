@@ -6,14 +6,11 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services import SERVICES
 from quorate.testing.parts import ServiceSet
 from quorate.testing.specs import Spec
-
-_STOP_SECONDS: Final = 20.0
 
 
 class SupervisorProcess:
@@ -72,7 +69,7 @@ class SupervisorProcess:
         """Stop all processes, and remove the temporary directory."""
         self._process.terminate()
         try:
-            self._process.wait(_STOP_SECONDS)
+            self._process.wait(20.0)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

@@ -8,9 +8,10 @@ from typing import Any, Final, TypeVar
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
+from quorate.common.time_units import SECOND
 from quorate.inspection.errors import NotEmptyError, NotFoundError
 from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
 from quorate.zookeeper.client.session import UnsentError
@@ -78,7 +79,7 @@ class ZooKeeperService(HostsService):
             try:
                 await taker.connect()
             finally:
-                await taker.close(TIMEOUT_S)
+                await taker.close(TIMEOUT / SECOND)
 
         async def work() -> None:
             await take_over()

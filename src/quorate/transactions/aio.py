@@ -23,13 +23,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from quorate.common.awaiting import Calls, must_await
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
-from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
+from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.engine import APPLYING_MAX, OPEN, early_of, finished
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
-_CLOSE_SECONDS = 5.0
 
 
 class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
@@ -113,7 +113,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             with suppress(asyncio.CancelledError):
                 await self._sweeper
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=_CLOSE_SECONDS)
+            await asyncio.wait(self._tasks, timeout=5.0)
         await self._write_completed()
         await self.executor.run(self.engine.release())
         for pool in self.engine.pools.values():
@@ -160,7 +160,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
 
     async def _write_completed_soon(self) -> None:
         try:
-            await asyncio.sleep(BATCH_SECONDS)
+            await asyncio.sleep(BATCH_DELAY / SECOND)
         finally:
             self._amend_task = None
         await self._write_completed()

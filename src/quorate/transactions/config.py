@@ -59,6 +59,7 @@ from typing import Any
 
 from quorate.common import toml
 from quorate.common.address import is_host_port
+from quorate.common.time_units import DAY, SECOND
 from quorate.common.toml import Table
 from quorate.errors import ConfigError, UsageError
 from quorate.transactions.drivers.zookeeper import SCHEME
@@ -66,7 +67,7 @@ from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
 from quorate.transactions.protocol.participant import Participant
 
 ACKNOWLEDGE = ("applied", "decided")
-SECONDS_MAX = 365 * 86400.0
+DURATION_MAX = 365 * DAY
 _LOGIN = re.compile(r"^(\w+://)?.*@", re.DOTALL)
 _SECRET_MAX = 65536
 _OPEN_MAX = 100_000
@@ -136,8 +137,8 @@ def load(file: str | Path) -> Config:
     """
     name = str(file)
     # Imported here, because the engine pulls in the drivers' sessions.
-    from quorate.transactions.engine import SWEEP_SECONDS
-    from quorate.transactions.protocol.recovery import KEEP_SECONDS
+    from quorate.transactions.engine import SWEEP_INTERVAL
+    from quorate.transactions.protocol.recovery import RETENTION
 
     top = toml.read(name)
     general = top.table("transactions")
@@ -146,10 +147,10 @@ def load(file: str | Path) -> Config:
         space=_checked(general, "space", check_space),
         decisions=_decisions(general, top),
         specifications=_participants(top),
-        timeout=general.seconds("timeout", 0.001, TIMEOUT_MAX, 5.0),
+        timeout=general.seconds("timeout", 0.001, TIMEOUT_MAX / SECOND, 5.0),
         acknowledge=general.one_of("acknowledge", ACKNOWLEDGE, "applied"),
-        sweep_every=general.seconds("sweep_every", 0.1, SECONDS_MAX, SWEEP_SECONDS),
-        keep=general.seconds("keep", 0.0, SECONDS_MAX, KEEP_SECONDS),
+        sweep_every=general.seconds("sweep_every", 0.1, DURATION_MAX / SECOND, SWEEP_INTERVAL / SECOND),
+        keep=general.seconds("keep", 0.0, DURATION_MAX / SECOND, RETENTION / SECOND),
         key=_key(general),
     )
     top.reject_unknown_keys()
@@ -272,7 +273,9 @@ def _kafka(name: str, table: Table) -> Callable[[], Any]:
     from quorate.transactions.participants.kafka.participant import RETAIN_BYTES, RETAIN_BYTES_MAX, TRANSACTION_TIMEOUT
 
     options = _limits(table) | _password(table, "sasl_password") | _password(table, "ssl_password")
-    options["transaction_timeout"] = table.seconds("transaction_timeout", 0.001, SECONDS_MAX, TRANSACTION_TIMEOUT)
+    options["transaction_timeout"] = table.seconds(
+        "transaction_timeout", 0.001, DURATION_MAX / SECOND, TRANSACTION_TIMEOUT / SECOND
+    )
     options["retain_bytes"] = table.number("retain_bytes", 0, RETAIN_BYTES_MAX, RETAIN_BYTES)
     for key in ("client_id", "security_protocol", "sasl_mechanism", "sasl_username"):
         if table.has(key):

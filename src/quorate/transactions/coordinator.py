@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client
@@ -14,7 +15,7 @@ from quorate.transactions import config
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import Ensemble
 from quorate.transactions.drivers.zookeeper import SCHEME
-from quorate.transactions.engine import OPEN, SWEEP_SECONDS, Engine, TransactionState
+from quorate.transactions.engine import OPEN, SWEEP_INTERVAL, Engine, TransactionState
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
@@ -27,12 +28,12 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke
 from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import DecisionRecord
-from quorate.transactions.protocol.recovery import KEEP_SECONDS
+from quorate.transactions.protocol.recovery import RETENTION
 from quorate.transactions.write_set import log_for
 
 log = logging.getLogger("quorate.transactions")
 
-BATCH_SECONDS = 0.1
+BATCH_DELAY = 100 * MILLISECOND
 """The time for which completed transactions are collected, so that one write to the log marks all of them."""
 
 ClientT = TypeVar("ClientT", AsyncClient, Client)
@@ -55,8 +56,8 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         space: str = "default",
         timeout: float = 5.0,
         acknowledge: str = "applied",
-        sweep_every: float | None = SWEEP_SECONDS,
-        keep: float = KEEP_SECONDS,
+        sweep_every: float | None = SWEEP_INTERVAL / SECOND,
+        keep: float = RETENTION / SECOND,
         watch: StepHook = no_hook,
     ) -> None:
         """Create a coordinator.

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from quorate.common.extras import importing
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
@@ -26,7 +27,7 @@ from quorate.transactions.protocol.flow import Flow
 if TYPE_CHECKING:
     from sqlalchemy import URL
 
-CONNECT_SECONDS = 5.0
+CONNECT_TIMEOUT = 5 * SECOND
 MAX_OPEN = 16
 """The default limit on the connections that one coordinator opens for transactions."""
 _RECOVERY_SETUP = (
@@ -89,7 +90,7 @@ class Postgres(PostgresParticipant):
         self._options = options
         # Only libpq knows the contents of a service file.
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
-        super().__init__(name, Pool(name, lambda: connect(recovery, CONNECT_SECONDS)), database)
+        super().__init__(name, Pool(name, lambda: connect(recovery, CONNECT_TIMEOUT / SECOND)), database)
         self.has_direct_address = bool(direct)
         fork.register(self)
 
@@ -109,7 +110,7 @@ class Postgres(PostgresParticipant):
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
         from quorate.transactions.drivers.psycopg import connect
 
-        return connect(self.conninfo, CONNECT_SECONDS, **self._options)
+        return connect(self.conninfo, CONNECT_TIMEOUT / SECOND, **self._options)
 
     async def connect_async(self) -> Session:
         """Open a session in autocommit mode for an asyncio transaction.
@@ -121,7 +122,7 @@ class Postgres(PostgresParticipant):
 
         from quorate.transactions.drivers.psycopg import PsycopgSession
 
-        chosen: dict[str, Any] = {"connect_timeout": round(CONNECT_SECONDS), **self._options}
+        chosen: dict[str, Any] = {"connect_timeout": round(CONNECT_TIMEOUT / SECOND), **self._options}
         try:
             return PsycopgSession(await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True, **chosen))
         except psycopg.Error as error:
@@ -172,7 +173,7 @@ class XaDatabase(XaParticipant):
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
             options["host"] = "127.0.0.1"
         self.parameters: dict[str, Any] = {"database": database, **options}
-        pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS, _RECOVERY_SETUP))
+        pool = Pool(name, lambda: connect(self.parameters, CONNECT_TIMEOUT / SECOND, _RECOVERY_SETUP))
         super().__init__(name, pool, database, ignore_tables)
         fork.register(self)
 
@@ -184,7 +185,7 @@ class XaDatabase(XaParticipant):
         """
         from quorate.transactions.drivers.pymysql import connect
 
-        return connect(self.parameters, CONNECT_SECONDS)
+        return connect(self.parameters, CONNECT_TIMEOUT / SECOND)
 
     async def connect_async(self) -> Session:
         """Open a session for an asyncio transaction, with aiomysql.
@@ -195,7 +196,7 @@ class XaDatabase(XaParticipant):
         with importing(self._extra, f"the participant {self.name!r}"):
             from quorate.transactions.drivers.aiomysql import connect
 
-            return await connect(self.parameters, CONNECT_SECONDS)
+            return await connect(self.parameters, CONNECT_TIMEOUT / SECOND)
 
 
 class MariaDB(XaDatabase, MariaDBParticipant):

@@ -12,8 +12,9 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.database_log.log import DatabaseLog
@@ -51,7 +52,7 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import AHEAD_SECONDS, SweepReport, sweep
+from quorate.transactions.protocol.recovery import AHEAD_MAX, SweepReport, sweep
 from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
@@ -63,10 +64,10 @@ ACTIVE, COMMITTING, COMMITTED, ABORTED, IN_DOUBT = "active", "committing", "comm
 PREPARED = "prepared"
 OPEN = (ACTIVE, PREPARED)
 ENDED = (COMMITTED, ABORTED, IN_DOUBT)
-SWEEP_SECONDS = 10.0
-MEASURE_SECONDS = 5.0
-IDENTIFY_SECONDS = 5.0
-CHECK_SECONDS = 5.0
+SWEEP_INTERVAL = 10 * SECOND
+MEASURE_TIMEOUT = 5 * SECOND
+IDENTIFY_TIMEOUT = 5 * SECOND
+CHECK_TIMEOUT = 5 * SECOND
 """The time limit for checking the servers when a coordinator starts."""
 APPLYING_MAX = 16
 """The maximum number of acknowledged transactions that are not applied yet. Each still holds its connections."""
@@ -213,7 +214,7 @@ class Engine:
         fitting = [one for one in candidates if self._identities.get(one.name) == identity]
         unreachable: dict[str, str] = {}
         if not fitting:
-            found = yield from gather([one.identity() for one in candidates], IDENTIFY_SECONDS)
+            found = yield from gather([one.identity() for one in candidates], IDENTIFY_TIMEOUT / SECOND)
             for one, result in zip(candidates, found, strict=True):
                 if isinstance(result, Done):
                     self._identities[one.name] = result.value
@@ -250,7 +251,7 @@ class Engine:
         An unreachable one is logged, and checked on first use.
         """
         servers: list[_Database | LogBackedParticipant] = [*self.databases, *self._log_backed]
-        results = yield from gather([self._check_server(one) for one in servers], CHECK_SECONDS)
+        results = yield from gather([self._check_server(one) for one in servers], CHECK_TIMEOUT / SECOND)
         for participant, result in zip(servers, results, strict=True):
             name = participant.name
             if isinstance(participant, DatabaseParticipant):
@@ -276,8 +277,10 @@ class Engine:
     def release(self) -> Flow[None]:
         """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
         if self._losses is not None:
-            yield from gather([self._losses.own_commits()], CHECK_SECONDS)
-        yield from gather([invoke(f"{one.name}: release", one, one.release) for one in self._log_backed], CHECK_SECONDS)
+            yield from gather([self._losses.own_commits()], CHECK_TIMEOUT / SECOND)
+        yield from gather(
+            [invoke(f"{one.name}: release", one, one.release) for one in self._log_backed], CHECK_TIMEOUT / SECOND
+        )
 
     # ---- Recovery
 
@@ -357,15 +360,15 @@ class Engine:
         began, databases = time.time(), self.databases
         if not databases:
             return began
-        results = yield from gather([one.clock() for one in databases], MEASURE_SECONDS)
+        results = yield from gather([one.clock() for one in databases], MEASURE_TIMEOUT / SECOND)
         clocks: dict[str, float] = {
             one.name: result.value for one, result in zip(databases, results, strict=True) if isinstance(result, Done)
         }
         for name, there in clocks.items():
-            if began - there > AHEAD_SECONDS:
+            if began - there > AHEAD_MAX / SECOND:
                 message = "this host's clock is ahead of that of %s by %d s, so finished decisions are kept longer"
                 log.warning(message, name, began - there, extra={"participant": name})
-        return min(clocks.values()) + GRACE_SECONDS if clocks else 0.0
+        return min(clocks.values()) + GRACE / SECOND if clocks else 0.0
 
     def _measure(self, report: SweepReport) -> Flow[dict[str, Mapping[str, float]]]:
         """Return the gauges of the reachable participants."""
@@ -376,7 +379,7 @@ class Engine:
                 invoke(f"sweep {name}: measure", self.participants[name], self.participants[name].measure)
                 for name in names
             ],
-            MEASURE_SECONDS,
+            MEASURE_TIMEOUT / SECOND,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
 

@@ -14,6 +14,7 @@ a global transaction id.
 
 import re
 
+from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.errors import UsageError
 
 _DIGITS = "0123456789abcdefghjkmnpqrstvwxyz"
@@ -27,7 +28,7 @@ _DIGIT = f"[{_DIGITS}]"
 _TEXT = re.compile(
     rf"q\.([a-z0-9_-]{{1,{SPACE_MAX}}})\.({_DIGIT}{{10}}){_DIGIT}{{16}}({_DIGIT}{{8}})?\.({_DIGIT}{{1,8}})\Z"
 )
-TIMEOUT_MAX = 24 * 3600.0
+TIMEOUT_MAX = 1 * DAY
 RANDOM_BITS = 80
 TERM_BITS = 40
 
@@ -104,8 +105,8 @@ def new(space: str, now: float, timeout: float, random: int, term: str = "") -> 
 
     Raises UsageError if the timeout is out of range.
     """
-    if not 0.001 <= timeout <= TIMEOUT_MAX:
-        raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX:g}")
+    if not 0.001 <= timeout <= TIMEOUT_MAX / SECOND:
+        raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX / SECOND:g}")
     began = int(now * 1000)
     lasting = int(timeout * 1000)
     text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{term}.{_encode(lasting)}"
@@ -119,7 +120,7 @@ def parse(text: str) -> Gtid | None:
         return None
     space, time, term, timeout = found.groups("")
     began, lasting = _decode(time), _decode(timeout)
-    if not 0 < lasting <= TIMEOUT_MAX * 1000:
+    if not 0 < lasting <= TIMEOUT_MAX // MILLISECOND:
         # Such a transaction might never be considered overdue.
         return None
     return Gtid(text, space, began / 1000, (began + lasting) / 1000, term)

@@ -19,6 +19,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.kafka.network.sasl_client import client_exchange
 from quorate.kafka.protocol import Api, Message
@@ -59,7 +60,7 @@ class Kafka(KafkaParticipant):
         name: str,
         bootstrap_servers: str | Sequence[str],
         *,
-        transaction_timeout: float = TRANSACTION_TIMEOUT,
+        transaction_timeout: float = TRANSACTION_TIMEOUT / SECOND,
         retain_bytes: int = RETAIN_BYTES,
         max_open: int = MAX_OPEN,
         **settings: Any,

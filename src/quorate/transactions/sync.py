@@ -22,13 +22,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from quorate.common.awaiting import refuse_coroutine
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
-from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
+from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
 from quorate.transactions.engine import (
@@ -204,7 +205,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
                 closing = self._closing
                 if self._completed and not closing:
                     # Wait for more records, to write them in one batch.
-                    self._work_to_do.wait(BATCH_SECONDS)
+                    self._work_to_do.wait(BATCH_DELAY / SECOND)
                 records, self._completed = self._completed, []
             if records:
                 self._guarded(

@@ -17,6 +17,7 @@ from tests.support.console import FIRST_MS, Ui, console_of, get, shown, submit
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
+from quorate.common.time_units import SECOND
 from quorate.console.forms import editor
 from quorate.console.query import Query, url
 from quorate.console.sources import Sources
@@ -192,7 +193,7 @@ def test_a_search_can_pause_amid_aborted_records(user: Session, monkeypatch: pyt
     user.kafka(lambda kafka: kafka.produce("aborted", [NewRecord(b"needle")]))
     producer.abort_transaction(120)
     wait_until(lambda: bool(user.kafka(lambda kafka: kafka.read("aborted"))), 60, "the end of the transaction")
-    monkeypatch.setattr("quorate.inspection.kafka.search._SECONDS_MAX", -1)
+    monkeypatch.setattr("quorate.inspection.kafka.search._TIME_MAX", -1 * SECOND)
     steps = [step(user, "aborted", 1, {})]
     while steps[-1].remaining and len(steps) < 10:
         steps.append(step(user, "aborted", 1, steps[-1].positions))

@@ -23,6 +23,7 @@ from tests.support.kafka_wire import Wire
 from tests.support.processes import free_ports, wait_until
 
 from quorate import transactions
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.kafka.protocol import Api, Message
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, StepTimeoutError
@@ -261,7 +262,7 @@ def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path) -
 def test_a_wrong_password_stops_the_coordinator_at_its_start(
     broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.engine.CHECK_SECONDS", TIMEOUT_S)
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", round(TIMEOUT_S * SECOND))
     events = broker.participant("BOTH", **login("PLAIN", password="wrong"))
     with pytest.raises(ConfigurationError, match="SASL PLAIN failed"), Coordinator(tmp_path / "decisions", [events]):
         pass
@@ -269,7 +270,7 @@ def test_a_wrong_password_stops_the_coordinator_at_its_start(
 
 def test_each_missing_acl_is_a_no_vote(broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test also shows that these ACLs are enough, for recovery too."""
-    monkeypatch.setattr("quorate.transactions.engine.CHECK_SECONDS", TIMEOUT_S)
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", round(TIMEOUT_S * SECOND))
     for topic in ("open", "closed", "input"):
         broker.observer.create_topic(topic, 1)
     events = broker.participant("BOTH", **login("PLAIN", "bob"))

@@ -287,7 +287,7 @@ def test_failed_write_of_an_entry_costs_no_id(shop: Shop, fails: str) -> None:
 
 
 def test_sweep_frees_the_ids_of_a_dead_process(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(participant, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(participant, "IDLE_TIMEOUT", 0)
     for _ in range(4):
         with shop.coordinator().transaction() as tx:
             tx.enlist("events").send(shop.topic, "a")
@@ -297,7 +297,7 @@ def test_sweep_frees_the_ids_of_a_dead_process(shop: Shop, monkeypatch: pytest.M
 
 
 def test_terminated_id_does_not_abort_the_next_transaction(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(participant, "_MARKER_SECONDS", 0.0)
+    monkeypatch.setattr(participant, "_MARKER_DELAY", 0)
     coordinator = shop.coordinator()
     for _ in range(3):
         with coordinator.transaction() as tx:
@@ -417,7 +417,7 @@ def test_loss_of_events_beyond_the_limit_is_a_heuristic_outcome(shop: Shop) -> N
 
 
 def test_unknown_outcome_stays_unknown_after_it_is_acknowledged(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(participant, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(participant, "IDLE_TIMEOUT", 0)
     tx, _ = shop.decided("a")
     shop.end(tx, commit=True)
     shop.terminate()
@@ -505,7 +505,7 @@ def test_consumer_that_started_from_the_old_offsets_must_rewind(shop: Shop) -> N
 
 @pytest.mark.soak
 def test_id_is_replaced_when_its_epochs_are_used_up(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(participant, "_MARKER_SECONDS", 0.0)
+    monkeypatch.setattr(participant, "_MARKER_DELAY", 0)
     with shop.coordinator() as coordinator, coordinator.transaction() as tx:
         tx.enlist("events").send(shop.topic, "a")
     coordinator = shop.coordinator()

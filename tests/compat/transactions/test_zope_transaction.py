@@ -474,7 +474,7 @@ def test_in_doubt_transaction_leaves_branches_prepared(
         original(*arguments)
         raise OSError("no response")
 
-    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", 0.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_TIMEOUT", 0)
     monkeypatch.setattr(coordinator.engine.log, "decide", lose_response)
     dm = join(coordinator, timeout=5.0)
     transaction.get().join(RecordingDataManager(BEFORE))
@@ -496,7 +496,7 @@ def test_tpc_finish_does_not_fail_and_recovery_completes_the_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """MariaDB crashes between the decision and ``tpc_finish``."""
-    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", 0.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_TIMEOUT", 0)
     peer = RecordingDataManager(BEFORE)
     peer.at = lambda step: bank.mariadb.kill() if step == "tpc_finish" else None
     transaction.get().join(peer)

@@ -19,6 +19,7 @@ from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, Steps
 
 from quorate.cli.main import main
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.kv.client import (
     ConflictError,
@@ -36,7 +37,7 @@ from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.credentials import proof_from
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.protocol import commands, coordinator_auth, wire
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.protocol.records import Decision
 
 KEYS = ("a", "n", "z")
@@ -151,7 +152,7 @@ def test_readers_abort_expired_transaction(kv: Client, staleness: float) -> None
     record = steps.read()
     assert record is not None
     assert (record.decision, record.reason) == (Decision.ABORT, "undecided, and its time is up")
-    assert time.time() > steps.gtid.deadline + GRACE_SECONDS
+    assert time.time() > steps.gtid.deadline + GRACE / SECOND
     # A coordinator that returns late gets the abort decision.
     assert steps.decide().decision is Decision.ABORT
     with pytest.raises(RequestRejectedError, match="aborted before it was prepared"):
@@ -255,7 +256,7 @@ def test_external_decision_log_leaves_old_values_and_blocks_writers(kv: Client) 
     with pytest.raises(
         LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"
     ):
-        kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
+        kv.put("n", b"", timeout=GRACE / SECOND + 3.0)
     (held,) = kv.coordinator.held(kv.coordinator.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
     kv.coordinator.finish(held.group, held.id, True, held.deadline)
@@ -278,7 +279,7 @@ def test_invalid_decision_key_is_never_written(kv: Client) -> None:
         steps.decision = decision.format(steps.gtid.text)
         steps.prepare(f"n/{number}")
         found.append((f"n/{number}", steps))
-    late = found[-1][1].gtid.deadline + GRACE_SECONDS
+    late = found[-1][1].gtid.deadline + GRACE / SECOND
     wait_until(lambda: time.time() > late, 30.0, "the transactions have expired")
     for key, steps in found:
         with pytest.raises(LockedError):
@@ -519,7 +520,7 @@ def test_consul_writes_wait_briefly_and_name_the_locker(kv: Client, cluster: KvC
     assert values(kv) == [b"mine", b"new", None]
     steps = Steps(kv, timeout=0.001)
     steps.prepare("n", value=b"late")
-    time.sleep(max(steps.gtid.deadline + GRACE_SECONDS - time.time(), 0))
+    time.sleep(max(steps.gtid.deadline + GRACE / SECOND - time.time(), 0))
     assert send(cluster, 1, "PUT", "/v1/kv/n?cas=0", b"no") == (200, "false")
     assert steps.outcome("n") == commands.ABORTED
 

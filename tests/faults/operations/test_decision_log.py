@@ -18,6 +18,7 @@ from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import bank, servers
 from tests.support.processes import ROOT
 
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.transactions import Branch, Postgres
 from quorate.transactions.gtid import parse
@@ -131,7 +132,7 @@ def test_old_snapshot(shop: Application, at: str, why: str) -> None:
 def test_old_snapshot_under_a_running_coordinator(
     shop: Application, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(terms, "EXTENSION_SECONDS", 0.001)
+    monkeypatch.setattr(terms, "TERM_EXTENSION", 1 * MILLISECOND)
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
         shutil.copy(shop.log, tmp_path / "snapshot")
@@ -241,13 +242,14 @@ def test_full_disk(shop: Application) -> None:
     outcome = shop.python("""if True:
         import resource, sys
         from tests.faults.chaos.transactions.transfer_worker import AMOUNT, Coordinator, move
+        from quorate.common.time_units import MINUTE
         from quorate.transactions.protocol import commit
 
         def fill(when, point):
             if point == "log: decide":
                 resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
 
-        commit.DECISION_SECONDS = -600.0
+        commit.DECISION_TIMEOUT = -10 * MINUTE
         with Coordinator.from_file(sys.argv[1], sweep_every=None, timeout=600.0, watch=fill) as coordinator:
             print(move(coordinator, 1, AMOUNT))
     """)

@@ -32,6 +32,7 @@ from tests.support.replication import (
     query,
 )
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import QuorateError
 from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError, Postgres, aio
 from quorate.transactions.admin.operator import Operator
@@ -185,8 +186,8 @@ async def interrupted_commits(ledgers: Ledgers, decisions: Path, monkeypatch: py
                 cases.append((tx, connection, session, expected))
         database.cut()
         for tx, connection, session, expected in cases:
-            for name in ("DECISION_SECONDS", "APPLY_SECONDS"):
-                monkeypatch.setattr(commit, name, time.time() + 0.5 - tx._txn.gtid.deadline)
+            for name in ("DECISION_TIMEOUT", "APPLY_TIMEOUT"):
+                monkeypatch.setattr(commit, name, round((time.time() + 0.5 - tx._txn.gtid.deadline) * SECOND))
             ending = asyncio.create_task(tx.prepare() if expected is AbortedError else tx.commit())
             if expected is NotYetAppliedError:
                 # The coordinator's own time limit may end this wait first.
@@ -212,7 +213,7 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
         coordinator.sweep()
         run(engine.participants["failing"].confirm())
         with monkeypatch.context() as patch:
-            patch.setattr(commit, "ROLLBACK_SECONDS", 0.5)
+            patch.setattr(commit, "ROLLBACK_TIMEOUT", 500 * MILLISECOND)
             if isinstance(database, ReplicatedPostgres):
                 standby = Postgres("failing", database.standby.conninfo)
                 with pytest.raises(QuorateError, match="is a standby"):
@@ -224,13 +225,13 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
                 connection = tx.enlist("failing")
                 connection.cursor().execute(f"insert into ledger values ('{tx.gtid}', 0)")
                 database.cut()
-                patch.setattr(commit, "DECISION_SECONDS", time.time() + 2 - tx._txn.gtid.deadline)
+                patch.setattr(commit, "DECISION_TIMEOUT", round((time.time() + 2 - tx._txn.gtid.deadline) * SECOND))
                 interrupting = threading.Thread(target=database.interrupt, args=(connection.thread_id(),))
                 interrupting.start()
                 with pytest.raises(InDoubtError):
                     tx.commit()
                 interrupting.join()
-            patch.setattr(incarnations, "REQUEST_SECONDS", 0.5)
+            patch.setattr(incarnations, "REQUEST_TIMEOUT", 500 * MILLISECOND)
             unreachable: dict[str, str] = {}
             records = run(all_records(engine.log))
             assert run(incarnations.deletable(engine.participants, engine.log, records, (), unreachable)) == []
@@ -405,7 +406,7 @@ def test_timeout_does_not_roll_back_a_commit_that_a_crash_has_left_prepared(
             database.fail_over()
             raise StepTimeoutError("no response")
 
-    monkeypatch.setattr(commit, "ROLLBACK_SECONDS", 120.0)
+    monkeypatch.setattr(commit, "ROLLBACK_TIMEOUT", 2 * MINUTE)
     database.query("set global innodb_flush_log_at_timeout = 2700")
     with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT, watch=crash) as coordinator:
         tx = coordinator.transaction()

@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
+from quorate.common.time_units import MILLISECOND
 from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, Outcome
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
@@ -309,7 +310,7 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
     forgotten: bool,
 ) -> None:
     """PostgreSQL crashes during a one-phase commit, loses the whole transaction, and reuses its ID."""
-    monkeypatch.setattr(protocol, "DECISION_SECONDS", 0.5)
+    monkeypatch.setattr(protocol, "DECISION_TIMEOUT", 500 * MILLISECOND)
     # Keep the WAL writer from flushing the transaction.
     bank.pg_run("alter system set wal_writer_delay = '10s'")
     bank.pg_run("select pg_reload_conf()")

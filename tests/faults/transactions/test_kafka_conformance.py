@@ -17,6 +17,7 @@ from tests.support.kafka import APACHE, OURS, TIMEOUT_S
 from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.processes import free_ports
 
+from quorate.common.time_units import SECOND
 from quorate.kafka.protocol import Api, Message
 from quorate.transactions import Branch, ConnectionBrokenError, Kafka, Outcome
 from quorate.transactions.conformance import RULES, Harness, Rule, hold
@@ -27,7 +28,7 @@ from quorate.transactions.protocol.flow import Flow
 
 TOPIC = "bag"
 PARTITIONS = 6
-RETRY_SECONDS = "quorate.transactions.participants.kafka.participant.RETRY_SECONDS"
+RETRY_TIMEOUT = "quorate.transactions.participants.kafka.participant.RETRY_TIMEOUT"
 NOT_APPLICABLE = {
     **{rule.name: "Kafka has no one-phase commit." for rule in RULES if "one_phase" in rule.name},
     "a_fenced_branch_cannot_prepare": (
@@ -128,7 +129,7 @@ def an_unreachable_cluster_gives_no_list_and_no_outcome(check: Check) -> None:
     check.harness.servers = f"127.0.0.1:{free_ports(1)[0]}"
     cut_off = check.participant()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(RETRY_SECONDS, 0.0)
+        patch.setattr(RETRY_TIMEOUT, 0)
         assert isinstance(cut_off.error_of("recover"), ConnectionBrokenError)
         for method in ("commit", "rollback", "outcome"):
             assert isinstance(cut_off.error_of(method, branch), ConnectionBrokenError)
@@ -153,7 +154,7 @@ def test_rule(
     brokers: SharedCluster, kind: str, rule: Rule, asynchronous: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The kit calls each method once, where a coordinator would repeat it on a busy machine.
-    monkeypatch.setattr(RETRY_SECONDS, TIMEOUT_S)
+    monkeypatch.setattr(RETRY_TIMEOUT, round(TIMEOUT_S * SECOND))
     hold(rule, partial(KafkaHarness, brokers.get(kind), tmp_path / "decisions"), asynchronous)
 
 

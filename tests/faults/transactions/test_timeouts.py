@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from tests.support.bank import Bank, until
 
+from quorate.common.time_units import MILLISECOND
 from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
 from quorate.transactions.executors.aio import StepHook, no_hook
 
@@ -29,8 +30,8 @@ BACK = "update accounts set balance = balance - 1 where id = {}"
 
 @pytest.fixture(autouse=True)
 def short_grace_periods(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("ROLLBACK_SECONDS", "DECISION_SECONDS"):
-        monkeypatch.setattr(f"quorate.transactions.protocol.commit.{name}", 0.5)
+    for name in ("ROLLBACK_TIMEOUT", "DECISION_TIMEOUT"):
+        monkeypatch.setattr(f"quorate.transactions.protocol.commit.{name}", 500 * MILLISECOND)
 
 
 async def maybe_await(found: Any) -> Any:

@@ -16,6 +16,7 @@ from quorate import builds
 from quorate.cli.commands import status
 from quorate.cluster.services.zookeeper import fields
 from quorate.cluster.status import MAX_REPLY_BYTES
+from quorate.common.time_units import SECOND
 
 SRVR = """Zookeeper version: 3.8.0, built on 2022-02-25 08:49 UTC
 Latency min/avg/max: 0/1.5/12
@@ -135,7 +136,7 @@ def test_member_receives_only_its_own_probes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Servers log every foreign request, and health checks repeat indefinitely."""
-    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
+    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10 * SECOND)
     requests: list[bytes] = []
 
     def respond(word: bytes) -> bytes:
@@ -150,7 +151,7 @@ def test_member_receives_only_its_own_probes(
 def test_identified_member_is_not_probed_for_other_services(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
+    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10 * SECOND)
     requests: list[bytes] = []
 
     def redis(word: bytes) -> bytes:

@@ -6,6 +6,7 @@ import threading
 import pytest
 from tests.support.processes import free_ports
 
+from quorate.common.time_units import MINUTE
 from quorate.kv.client import DeadlineExceededError, routing
 from quorate.kv.client.sync import Client
 
@@ -13,8 +14,8 @@ from quorate.kv.client.sync import Client
 @pytest.fixture(autouse=True)
 def patient_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The message names the last attempt's error, which must not be a timeout on a busy machine."""
-    monkeypatch.setattr(routing, "CONNECT_SECONDS", 60.0)
-    monkeypatch.setattr(routing, "CONNECT_AGAIN_SECONDS", 60.0)
+    monkeypatch.setattr(routing, "CONNECT_TIMEOUT", 1 * MINUTE)
+    monkeypatch.setattr(routing, "RECONNECT_TIMEOUT", 1 * MINUTE)
 
 
 def error_message(address: str) -> str:

@@ -8,6 +8,7 @@ import pytest
 import trustme
 from tests.integration.runtime.harness import Harness, Recorder, harness
 
+from quorate.common.time_units import HOUR, SECOND
 from quorate.runtime.net import tls_stream
 from quorate.runtime.net.client_hosts import check_client_host
 from quorate.runtime.tls.context import PemSource, Tls, accepting, connecting
@@ -43,7 +44,7 @@ def test_certificate_names_a_listed_or_its_own_host(names: list[str], address: s
 def test_handler_gets_nothing_before_the_check_passes(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, outcome: str
 ) -> None:
-    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 2 if outcome == "timed out" else 3600)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_TIMEOUT", 2 * SECOND if outcome == "timed out" else 1 * HOUR)
     authority, contexts = trustme.CA(), (accepting(REQUIRED), connecting())
     for context in contexts:
         authority.configure_trust(context)

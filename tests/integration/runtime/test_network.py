@@ -17,7 +17,7 @@ import uvloop
 from tests.integration.runtime.harness import Harness, Recorder, harness
 
 from quorate.common.environment import Connection, Handler
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import HOUR, MILLISECOND
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
 from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run
@@ -493,7 +493,7 @@ def test_tls_port_applies_limit_before_handshake(harness: Harness, monkeypatch: 
     """Otherwise clients that never finish their handshake would use up the file descriptors."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     monkeypatch.setattr(harness.real, "_clients", Admission(harness.real.now, 0))
-    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_TIMEOUT", 1 * HOUR)
     for allow_plaintext in (False, True):
         listener = harness.real.secured(context, None, allow_plaintext).listen("127.0.0.1", 0, Recorder)
         with socket.create_connection(listener.address) as client:

@@ -14,6 +14,7 @@ import trustme
 from tests.integration.runtime.harness import CONTENT, Harness, Recorder, contexts, harness
 
 from quorate.common.environment import Connection
+from quorate.common.time_units import HOUR, MILLISECOND
 from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
 from quorate.security.tls_settings import REQUIRED, PemFiles
@@ -61,7 +62,7 @@ Call = Callable[..., Caller]
 
 @pytest.fixture
 def call(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
-    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_TIMEOUT", 1 * HOUR)
     with contextlib.ExitStack() as stack:
 
         def call(server: Recorder, allow_plaintext: bool = False) -> Caller:
@@ -185,14 +186,14 @@ def test_plain_text_never_reaches_the_handler_of_a_secure_port(harness: Harness,
 
 
 def test_a_silent_client_is_dropped(harness: Harness, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 0.01)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_TIMEOUT", 10 * MILLISECOND)
     harness.until(call(Recorder()).ended)
 
 
 def test_peer_that_ignores_close_notify_is_dropped(
     harness: Harness, call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream, "SHUTDOWN_SECONDS", 0.01)
+    monkeypatch.setattr(stream, "SHUTDOWN_TIMEOUT", 10 * MILLISECOND)
     server = Recorder()
     caller = call(server)
     caller.handshake()

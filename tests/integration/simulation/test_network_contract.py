@@ -344,8 +344,8 @@ def test_writing_is_paused_within_the_write_that_passes_the_mark(folder: Path, t
 def test_close_gives_up_on_a_peer_that_never_reads(
     folder: Path, tls: bool, action: Action, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    usual_ms = int(stream.SHUTDOWN_SECONDS * 1000)
-    monkeypatch.setattr(stream, "SHUTDOWN_SECONDS", 0.01)
+    usual_ms = stream.SHUTDOWN_TIMEOUT // MILLISECOND
+    monkeypatch.setattr(stream, "SHUTDOWN_TIMEOUT", 10 * MILLISECOND)
     with connected(folder, tls) as networks:
         networks.act(SERVER, ("pause_reading",))
         networks.act(CLIENT, action)

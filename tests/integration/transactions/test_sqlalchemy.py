@@ -25,6 +25,7 @@ from tests.support.decisions import stored_records
 from tests.support.matrices import sliced
 
 from quorate import transactions
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.optimistic.retry import retry
 from quorate.transactions import AbortedError, HeuristicOutcomeError, NotYetAppliedError, Outcome
@@ -386,7 +387,7 @@ def test_server_crash_after_the_decision(
 ) -> None:
     """The session treats the transaction as committed, and recovery completes it."""
     # One commit attempt per branch is enough, because the failing server is down.
-    monkeypatch.setattr(protocol, "APPLY_SECONDS", -30.0)
+    monkeypatch.setattr(protocol, "APPLY_TIMEOUT", -30 * SECOND)
     server = shop.bank.postgres if name == "orders" else shop.bank.mariadb
 
     def dies(when: str, point: str) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 from tests.mutation.bugs import Bug, Catalog, Patch
 
 from lab.simulation.shards.run import SIMULATION
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import commands, decisions, intent_resolver
 from quorate.kv.protocol.intent_resolver import Work
 from quorate.kv.protocol.results import Locker
@@ -103,7 +103,7 @@ def _abort_alone(place: decisions.DecisionKeys, deadline: float, by: str) -> Wor
     if record is not None:
         return decisions.is_commit(record)
     time = yield from intent_resolver._clock()
-    return False if time > deadline + decisions.GRACE_SECONDS else None
+    return False if time > deadline + decisions.GRACE / SECOND else None
 
 
 def _prepared_is_committed(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:

@@ -3,12 +3,13 @@
 import pytest
 
 from quorate.cli import txn_format
+from quorate.common.time_units import SECOND
 from quorate.transactions.admin.operator import NOT_CONFIGURED, BranchStatus, CompletionReport, TransactionReport
 from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus, why_foreign_name
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Waiter
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, unpack
-from quorate.transactions.protocol.recovery import RESOLVED_KEEP_SECONDS, SweepReport
+from quorate.transactions.protocol.recovery import RESOLVED_RETENTION, SweepReport
 
 TEXT = "q.shop.01kbn5x0000000000000000000.1e8"
 DEADLINE_AFTER = 1.48
@@ -190,4 +191,4 @@ def test_an_acknowledgement_is_kept_in_the_record() -> None:
     assert (found.by, found.at, found.reason) == ("bob", 12.5, "mended")
     assert not closed.waits_for_operator
     assert record(Decision.COMMIT, heuristic={"orders": "rolled back"}).waits_for_operator
-    assert RESOLVED_KEEP_SECONDS > 86400
+    assert RESOLVED_RETENTION / SECOND > 86400

@@ -7,6 +7,7 @@ from collections import deque
 import pytest
 
 from quorate.common import internal_errors
+from quorate.common.time_units import SECOND
 
 
 def test_only_repeated_recent_errors_make_a_node_fail(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,6 +21,6 @@ def test_only_repeated_recent_errors_make_a_node_fail(monkeypatch: pytest.Monkey
             log.error("a bug", exc_info=RuntimeError())
             seen.append(internal_errors.repeated())
     assert seen == [0, 0, 3, 4]
-    later = time.monotonic() + internal_errors.WINDOW_S + 1
+    later = time.monotonic() + internal_errors.WINDOW // SECOND + 1
     monkeypatch.setattr(time, "monotonic", lambda: later)
     assert (internal_errors.repeated(), internal_errors.total()) == (0, 4)

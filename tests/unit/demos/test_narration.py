@@ -49,7 +49,7 @@ def test_a_translation_has_the_fields_of_its_template() -> None:
 
 
 def test_a_point_that_is_not_shown_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(narration, "TIMEOUT_S", 0)
+    monkeypatch.setattr(narration, "TIMEOUT", 0)
     demo = Demo("en", "0")
     for report in (demo.check, demo.anomaly):
         with pytest.raises(CheckFailedError, match="does not hold: 3 present"):

@@ -6,11 +6,12 @@ import pytest
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import wire
-from quorate.kv.server.connections import STALLED_SECONDS
+from quorate.kv.server.connections import STALL_TIMEOUT
 from quorate.kv.server.server import KvServer
 
-LATE = 2 * STALLED_SECONDS * 1000
+LATE = 2 * STALL_TIMEOUT // MILLISECOND
 STATUS = wire.request(1, wire.STATUS, b"")
 
 
@@ -22,7 +23,7 @@ def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     line = Line(clock, handler)
     if data:
         handler.received(data)
-    clock.go(STALLED_SECONDS * 1000 // 2)
+    clock.go(STALL_TIMEOUT // MILLISECOND // 2)
     assert line.is_open()
     clock.go(LATE)
     assert not line.is_open()
@@ -94,7 +95,7 @@ def test_idle_or_slow_client_stays_connected() -> None:
     idle.received(STATUS)
     for byte in STATUS:
         slow.received(bytes((byte,)))
-        clock.go(STALLED_SECONDS * 900)
+        clock.go(STALL_TIMEOUT // SECOND * 900)
     clock.go(10 * LATE)
     assert [line.is_open() for line in lines] == [True, True]
     assert lines[1].sent == lines[0].sent != b""

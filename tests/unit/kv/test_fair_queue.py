@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from quorate.kv.server.fair_queue import TURN_NS, WAITING_MAX, FairQueue
+from quorate.kv.server.fair_queue import TURN_TIME, WAITING_MAX, FairQueue
 
 
 def test_turns_on_a_key_are_granted_in_request_order() -> None:
@@ -24,9 +24,9 @@ def test_turns_on_a_key_are_granted_in_request_order() -> None:
     turns.end(1, first)
     assert (begun, held) == ([1, 2], ["decided"])
     turns.end(1, first)
-    turns.expire(1 + TURN_NS)
+    turns.expire(1 + TURN_TIME)
     assert begun == [1, 2, 3]
-    turns.forget(2 + TURN_NS, three)
+    turns.forget(2 + TURN_TIME, three)
     assert not turns
     assert turns.deadline() == -1
 

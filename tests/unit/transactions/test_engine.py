@@ -12,6 +12,7 @@ import pytest
 from tests.unit.transactions.coordinators import Async, Pair, Sync
 from tests.unit.transactions.memory import Memory, MemoryLog, Store
 
+from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.transactions import Branch, Transaction, Vote
@@ -80,7 +81,7 @@ def test_no_vote_aborts(pair: Pair) -> None:
 
 
 def test_not_yet_applied_transaction_is_committed(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_TIMEOUT", -1 * MINUTE)
     pair.b.fails["commit"] = ConnectionBrokenError("lost")
     assert pair.transact() == "committed"
     assert counts(pair) == (1, 0, 0, 1, 0)
@@ -157,11 +158,11 @@ def test_hooks_run_only_if_committed(pair: Pair, monkeypatch: pytest.MonkeyPatch
     pair.b.vote = Vote.NO
     assert pair.transact(hooked) == "aborted"
     pair.b.vote = Vote.YES
-    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_TIMEOUT", -1 * MINUTE)
     pair.log.loses = ["before"]
     assert pair.transact(hooked) == "in doubt"
     assert called == []
-    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_TIMEOUT", -1 * MINUTE)
     pair.b.fails["commit"] = ConnectionBrokenError("lost")
     assert pair.transact(hooked) == "committed"
     assert called == ["committed"]

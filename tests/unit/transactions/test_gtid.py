@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.gtid import new, parse
@@ -9,7 +10,7 @@ from quorate.transactions.gtid import new, parse
 NOW = 1_700_000_000.125
 
 
-@pytest.mark.parametrize("timeout", [0.001, 0.5, 5.0, 3600.0, gtids.TIMEOUT_MAX])
+@pytest.mark.parametrize("timeout", [0.001, 0.5, 5.0, 3600.0, gtids.TIMEOUT_MAX / SECOND])
 @pytest.mark.parametrize("random", [0, 1, (1 << 80) - 1])
 @pytest.mark.parametrize("space", ["a", "shop", "a-b_c-0", "x" * gtids.SPACE_MAX])
 def test_gtid_encodes_space_and_deadline(space: str, random: int, timeout: float) -> None:
@@ -27,7 +28,7 @@ def test_gtids_sort_by_start_time() -> None:
     assert names == sorted(names)
 
 
-@pytest.mark.parametrize("timeout", [0.0, -1.0, 0.0001, gtids.TIMEOUT_MAX + 1, float("inf"), float("nan")])
+@pytest.mark.parametrize("timeout", [0.0, -1.0, 0.0001, gtids.TIMEOUT_MAX / SECOND + 1, float("inf"), float("nan")])
 def test_invalid_timeout_is_rejected(timeout: float) -> None:
     with pytest.raises(UsageError, match="expected"):
         new("a", NOW, timeout, 0)

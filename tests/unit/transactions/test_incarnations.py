@@ -6,6 +6,7 @@ import pytest
 from tests.unit.transactions.memory import Memory, Store, World
 from tests.unit.transactions.test_recovery import Scene
 
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.drivers.session import StatementResult
@@ -14,7 +15,7 @@ from quorate.transactions.participants.postgres_history import History, WalPosit
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.records import Decision
-from quorate.transactions.protocol.recovery import KEEP_SECONDS, UNKNOWN_SECONDS
+from quorate.transactions.protocol.recovery import RETENTION, UNKNOWN_AFTER
 
 
 class Database(Memory):
@@ -53,13 +54,13 @@ def scene() -> Databases:
 
 def test_retained_decisions_are_checked_once_and_in_pages(scene: Databases, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incarnations, "PAGE", 2)
-    monkeypatch.setattr(incarnations, "CHECK_SECONDS", -1.0)
+    monkeypatch.setattr(incarnations, "CHECK_TIMEOUT", -1 * SECOND)
     scene.sweep()
     gtids = [scene.committed(random) for random in range(5)]
     for gtid in gtids[1:]:
         del scene.stores["a"].branches[gtid.text]
     scene.starts += 1
-    scene.world.time += 2 * KEEP_SECONDS
+    scene.world.time += 2 * RETENTION / SECOND
     lost = [[(record.gtid, name) for record, name in scene.sweep().rechecked.lost] for _ in range(3)]
     assert lost == [[(gtid, "a") for gtid in page] for page in (gtids[1:2], gtids[2:4], gtids[4:])]
     views = scene.views()
@@ -71,7 +72,7 @@ def test_retained_decisions_are_checked_once_and_in_pages(scene: Databases, monk
 def test_decision_is_kept_while_a_participant_may_need_it(scene: Databases, method: str) -> None:
     gtid = scene.committed()
     scene.sweep()
-    scene.world.time += 2 * KEEP_SECONDS
+    scene.world.time += 2 * RETENTION / SECOND
     views = scene.views()
     views["a"].fails[method] = QuorateError("no response")
     assert "a" in scene.sweep(views).unreachable
@@ -84,7 +85,7 @@ def test_decision_is_kept_while_a_participant_may_need_it(scene: Databases, meth
 
 def test_branch_of_a_deleted_decision_is_left_to_an_operator(scene: Databases) -> None:
     gtid = scene.committed()
-    scene.world.time += 2 * KEEP_SECONDS
+    scene.world.time += 2 * RETENTION / SECOND
     assert scene.sweep().forgotten == 1
     scene.prepared(gtid, "a")
     scene.starts += 1
@@ -104,7 +105,7 @@ def test_restart_leaves_an_undecided_branch_to_recovery(scene: Databases) -> Non
     scene.sweep()
     scene.world.time += 1.0
     scene.committed()
-    scene.world.time += 2 * KEEP_SECONDS
+    scene.world.time += 2 * RETENTION / SECOND
     views = scene.views()
     views["a"].down = True
     scene.sweep(views)
@@ -120,7 +121,7 @@ def test_unknown_outcome_needs_an_operator_only_if_it_lasts(scene: Databases) ->
     scene.world.time += 10.0
     report = scene.sweep()
     assert (report.unknown, report.undetermined) == ([(gtid.text, "a")], [])
-    scene.world.time += UNKNOWN_SECONDS
+    scene.world.time += UNKNOWN_AFTER / SECOND
     views = scene.views()
     views["a"].fails["outcome"] = QuorateError("the server was killed")
     assert scene.sweep(views).undetermined == []

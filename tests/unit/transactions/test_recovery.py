@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, World
 
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.errors import TransactionError
 from quorate.transactions.gtid import Gtid, new
@@ -13,7 +14,7 @@ from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.flow import Flow, now
 from quorate.transactions.protocol.participant import Branch, IncompleteListError, Prepared, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
-from quorate.transactions.protocol.recovery import KEEP_SECONDS, RESOLVED_KEEP_SECONDS, SweepReport, sweep
+from quorate.transactions.protocol.recovery import RESOLVED_RETENTION, RETENTION, SweepReport, sweep
 
 
 class Scene:
@@ -248,7 +249,7 @@ def test_paused_coordinator_loses_after_record_is_forgotten(scene: Scene) -> Non
     scene.prepared(gtid)
     scene.world.time += 10.0
     scene.sweep()
-    scene.world.time += KEEP_SECONDS
+    scene.world.time += RETENTION / SECOND
     scene.sweep()
     assert scene.log.kept == {}
     scene.world.time = EPOCH
@@ -261,11 +262,11 @@ def test_record_with_heuristic_outcome_is_not_forgotten(scene: Scene) -> None:
     scene.decided(gtid)
     scene.stores["a"].branches[gtid.text] = "rolled back"
     scene.stores["b"].branches[gtid.text] = "committed"
-    scene.world.time += 10 * KEEP_SECONDS
+    scene.world.time += 10 * RETENTION / SECOND
     first = scene.sweep()
     assert first.heuristic == [(gtid.text, "a", "rolled back")]
     for _ in range(3):
-        scene.world.time += KEEP_SECONDS
+        scene.world.time += RETENTION / SECOND
         scene.sweep()
     assert scene.log.kept[gtid.text].heuristic == {"a": "rolled back"}
 
@@ -394,7 +395,7 @@ def test_outcomes_are_checked_before_abort_is_closed(scene: Scene) -> None:
     assert scene.state(gtid) == "committed rolled back"
     assert report.heuristic == []
     assert scene.log.kept[gtid.text].heuristic == {"a": "committed"}
-    scene.world.time += 10 * KEEP_SECONDS
+    scene.world.time += 10 * RETENTION / SECOND
     scene.sweep()
     assert gtid.text in scene.log.kept
 
@@ -418,8 +419,8 @@ def test_forgotten_commit_is_not_heuristic_if_the_participant_responds_from_old_
     """A deposed Kafka coordinator lists the branch, and shows it as prepared. Only later responses are current."""
     gtid = scene.world.gtid()
     scene.prepared(gtid, "a")
-    scene.world.time += 10 * KEEP_SECONDS
-    scene.log.horizon = scene.world.time - KEEP_SECONDS
+    scene.world.time += 10 * RETENTION / SECOND
+    scene.log.horizon = scene.world.time - RETENTION / SECOND
     views = scene.views()
 
     def catch_up(method: str) -> None:
@@ -519,9 +520,9 @@ def test_sweep_reads_few_of_the_settled_records_that_it_keeps(monkeypatch: pytes
         return page
 
     monkeypatch.setattr(scene.log, "finished", counting)
-    assert scene.sweep(skew=KEEP_SECONDS).forgotten == 0
+    assert scene.sweep(skew=RETENTION / SECOND).forgotten == 0
     assert len(read) <= 32
-    assert scene.sweep(skew=KEEP_SECONDS + 100).forgotten == 2999
+    assert scene.sweep(skew=RETENTION / SECOND + 100).forgotten == 2999
 
 
 # ---- branches that a sweep must leave alone, and decisions that it must keep open
@@ -617,16 +618,16 @@ def test_abort_stays_open_while_a_branch_that_was_prepared_has_no_outcome(scene:
 def test_acknowledged_heuristic_outcome_is_kept_for_a_week(scene: Scene) -> None:
     record = scene.decided(scene.world.gtid())
     record.done, record.heuristic, record.resolved = True, {"a": "rolled back"}, Resolution("me", EPOCH, "repaired")
-    reports = [scene.sweep(skew=skew) for skew in (RESOLVED_KEEP_SECONDS - 1, RESOLVED_KEEP_SECONDS + 1)]
+    reports = [scene.sweep(skew=skew) for skew in (RESOLVED_RETENTION / SECOND - 1, RESOLVED_RETENTION / SECOND + 1)]
     assert [(report.unresolved, report.forgotten) for report in reports] == [([], 0), ([], 1)]
 
 
 def test_record_is_not_deleted_if_the_other_clock_says_that_it_is_new(scene: Scene) -> None:
     scene.decided(scene.world.gtid()).done = True
-    scene.world.time += 2 * KEEP_SECONDS
+    scene.world.time += 2 * RETENTION / SECOND
 
     def clock() -> Flow[float]:
-        return (yield from now()) - 2 * KEEP_SECONDS
+        return (yield from now()) - 2 * RETENTION / SECOND
 
     assert scene.world.run(sweep(scene.views(), scene.log, "unit", "sweeper", clock=clock)).forgotten == 0
 

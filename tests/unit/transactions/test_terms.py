@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.transactions.memory import Memory, MemoryLog, Store, World
 
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.errors import AbortedError
@@ -16,7 +17,7 @@ from quorate.transactions.protocol.commit import EnlistedBranch, prepare
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.terms import EXTENSION_SECONDS, TermLostError, Terms
+from quorate.transactions.protocol.terms import TERM_EXTENSION, TermLostError, Terms
 from quorate.transactions.sqlalchemy import manual_recovery
 
 
@@ -141,10 +142,10 @@ def test_decision_during_the_query_is_followed(scene: Scene) -> None:
 def test_running_coordinator_notices_an_old_copy_and_does_not_extend_its_term(scene: Scene) -> None:
     scene.prepared()
     snapshot = dict(scene.log.stored_registers)
-    scene.world.time += EXTENSION_SECONDS
+    scene.world.time += TERM_EXTENSION / SECOND
     forgotten = scene.prepared()
     scene.log.stored_registers = snapshot
-    scene.world.time += EXTENSION_SECONDS
+    scene.world.time += TERM_EXTENSION / SECOND
     with pytest.raises(AbortedError, match="restored from an old copy"):
         scene.prepared()
     scene.prepared()
@@ -162,7 +163,7 @@ def test_nothing_is_prepared_that_the_log_does_not_know(scene: Scene) -> None:
 def test_one_write_covers_many_transactions(scene: Scene) -> None:
     for _ in range(10):
         scene.prepared()
-        scene.world.time += EXTENSION_SECONDS / 20
+        scene.world.time += TERM_EXTENSION / SECOND / 20
     assert scene.log.calls == ["read register", "write register"]
 
 
@@ -190,7 +191,7 @@ def test_transaction_without_a_term_needs_no_register(scene: Scene) -> None:
 def test_lost_term_covers_no_transaction_and_is_reported_once(scene: Scene) -> None:
     earlier = scene.prepared()
     scene.log.stored_registers.clear()
-    scene.world.time += EXTENSION_SECONDS + 1
+    scene.world.time += TERM_EXTENSION / SECOND + 1
     later = new("unit", scene.world.time, 5.0, 99, earlier.term)
     for gtid in (later, earlier):
         with pytest.raises(TermLostError):

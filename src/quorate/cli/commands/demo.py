@@ -22,15 +22,16 @@ from typing import Final
 import quorate
 from quorate.cluster.data_dir import wait_until_unlocked
 from quorate.common.text_table import table
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
-from quorate.demos.narration import BOLD, DIM, LANGUAGES, TIMEOUT_S, styled, translate
+from quorate.demos.narration import BOLD, DIM, LANGUAGES, TIMEOUT, styled, translate
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.runtime.process import pdeathsig, syscalls
 
 _ALL: Final = "all"
 _TWO_PHASE: Final = "2pc"
-_TIME_LIMIT_S: Final = 600
+_TIME_LIMIT: Final = 10 * MINUTE
 _SOCKET_ROOM: Final = 64
 """The bytes for a demo's directory, and for the socket paths of the clusters in it."""
 
@@ -142,13 +143,13 @@ class _Runner:
             self._group = process.pid
             if not self.signal:
                 with suppress(subprocess.TimeoutExpired):
-                    process.communicate(json.dumps(settings).encode(), _TIME_LIMIT_S)
+                    process.communicate(json.dumps(settings).encode(), _TIME_LIMIT // SECOND)
             self._kill()
             status = process.wait()
             self._group = 0
             for data_dir in folder.glob("*/"):
                 with suppress(FileNotFoundError, NotADirectoryError):
-                    wait_until_unlocked(str(data_dir), TIMEOUT_S)
+                    wait_until_unlocked(str(data_dir), TIMEOUT / SECOND)
             text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"
             if (folder / TABLE_MARKER).exists():
                 import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)

@@ -16,15 +16,15 @@ from typing import Final
 
 from quorate.cli import duration, interrupts
 from quorate.cli.commands.registry import client_options, connection_arguments
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client.aio import Client
 from quorate.registry.client.errors import RegistryError
 from quorate.registry.client.locks import Lock
 from quorate.runtime.process import pdeathsig
 
-GRACE_SECONDS: Final = 5.0
+GRACE: Final = 5 * SECOND
 """The time from SIGTERM to SIGKILL after the lock is lost. The store blocks a lost lock for longer than this."""
-_NOTIFY_AFTER_SECONDS: Final = 1.0
 _SIGNALLED: Final = 128
 _LOCK_HELD_ENVIRONMENT: Final = {"CONSUL_LOCK_HELD": "true"}
 """Added to the command's environment, for scripts written for ``consul lock``."""
@@ -123,7 +123,7 @@ class _Run:
             status = ended.result()
             return status if status >= 0 else _SIGNALLED - status
         child.terminate()
-        if not (await asyncio.wait((ended,), timeout=GRACE_SECONDS))[0]:
+        if not (await asyncio.wait((ended,), timeout=GRACE / SECOND))[0]:
             child.kill()
             await ended
         raise QuorateError(f"lock {lock.name} was lost, and the command was terminated")
@@ -141,7 +141,7 @@ async def _report_holders(client: Client, name: str) -> None:
     """Show the lock's holders on the terminal, if the lock is not acquired quickly."""
     if not sys.stderr.isatty():
         return
-    await asyncio.sleep(_NOTIFY_AFTER_SECONDS)
+    await asyncio.sleep(1.0)
     with contextlib.suppress(QuorateError):
         holders = await client.holders(name)
         if holders:

@@ -12,7 +12,6 @@ from quorate.cluster.data_dir import log_files
 from quorate.cluster.services import ALIASES
 from quorate.errors import UsageError
 
-_POLL_SECONDS = 0.1
 _BLOCK = 1 << 16
 
 
@@ -48,7 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
             sys.stdout.flush()
             if not arguments.follow:
                 return 0
-            time.sleep(_POLL_SECONDS)
+            time.sleep(0.1)
     except BrokenPipeError:
         # The reader has exited. Keep the interpreter from flushing again at shutdown.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -14,11 +14,11 @@ from quorate.cli import connection, output
 from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
+from quorate.common.time_units import DAY, SECOND
 from quorate.errors import UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
 
-_DAY_SECONDS = 86_400
 _STORE_ONLY = ("file", "http")
 _ZOOKEEPER_ONLY = ("address", "tls", "user", "password_file", "mechanism", "secure_client", "observer")
 
@@ -92,9 +92,9 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("--file and --data-dir exclude each other")
     if arguments.action in ("add", "replace") and not (arguments.client and arguments.http):
         raise UsageError("a member of the store needs --peer, --client and --http")
-    if not 0 < arguments.timeout <= _DAY_SECONDS:
+    if not 0 < arguments.timeout <= DAY // SECOND:
         raise UsageError(
-            f"--timeout: expected more than 0 and at most {_DAY_SECONDS} seconds, found {arguments.timeout:g}"
+            f"--timeout: expected more than 0 and at most {DAY // SECOND} seconds, found {arguments.timeout:g}"
         )
     cluster = AdminClient(sockets(arguments.file or discovery.find_folder(arguments.data_dir)), arguments.timeout)
     query = f"?timeout_ms={int(arguments.timeout * 1000)}"

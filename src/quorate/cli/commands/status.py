@@ -19,6 +19,7 @@ from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
 from quorate.common.text_table import printable, table
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import parse_address
 from quorate.errors import UsageError
 
@@ -26,10 +27,10 @@ if TYPE_CHECKING:
     import ssl
 
 _DEFAULT_PORT = 2181
-_PAUSE = 0.1
-"""The interval in seconds between probes of members that are not serving yet."""
-_FIRST_TIMEOUT = 0.3
-"""The timeout in seconds for the likely probes, before all others are tried. Servers log requests they cannot parse."""
+_PAUSE = 100 * MILLISECOND
+"""The interval between probes of members that are not serving yet."""
+_FIRST_TIMEOUT = 300 * MILLISECOND
+"""The timeout for the likely probes, before all others are tried. Servers log requests they cannot parse."""
 _NAME_COLUMNS = ("masters", "in-sync")
 """The columns that list names, or count them if they are many. In JSON, they are always text."""
 
@@ -77,7 +78,7 @@ def run(arguments: argparse.Namespace) -> int:
             # ``quorate up`` may be about to start.
             if time.monotonic() >= until:
                 raise
-            time.sleep(_PAUSE)
+            time.sleep(_PAUSE / SECOND)
             continue
         _probe_all(members, arguments.timeout, context)
         # A cluster that was started with one Redis server is not meant to fail over.
@@ -90,7 +91,7 @@ def run(arguments: argparse.Namespace) -> int:
             notified = True
             missing = ", ".join(member.shown for member in pending)
             sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {missing}\n")
-        time.sleep(_PAUSE)
+        time.sleep(_PAUSE / SECOND)
     if arguments.json:
         for member in members:
             output.print_json(member.fields())
@@ -230,7 +231,7 @@ def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext 
     """Probe until every member has returned a valid status, or all probes have ended."""
     for member in members:
         member.forget()
-    _send_probes([(member, member.likely) for member in members], min(timeout, _FIRST_TIMEOUT), context)
+    _send_probes([(member, member.likely) for member in members], min(timeout, _FIRST_TIMEOUT / SECOND), context)
     _send_probes([(member, member.probes) for member in members if not member.found], timeout, context)
     for member in members:
         member.learn()

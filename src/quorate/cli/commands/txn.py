@@ -29,8 +29,9 @@ from pathlib import Path
 
 from quorate.cli import logs, output, running_cluster, tls, txn_format
 from quorate.common.address import is_host_port, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE
 from quorate.runtime.disk.secret_files import warn_of_passwords
 from quorate.transactions.admin.doctor.report import ERROR, WARNING, Finding
 from quorate.transactions.admin.operator import Operator
@@ -42,7 +43,6 @@ from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 ENVIRONMENT = "QUORATE_TXN"
-_STORE_SECONDS = 30.0
 _NO_CONFIG = f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/transactions.md)"
 
 
@@ -146,7 +146,7 @@ def _list_store(arguments: argparse.Namespace) -> int:
     context = tls.context(argparse.Namespace(cacert="", cert=""), cluster.credentials.get("kv"))
 
     async def query() -> Sequence[StoreBranch]:
-        async with Client(cluster.addresses("kv"), timeout=_STORE_SECONDS, tls=context) as client:
+        async with Client(cluster.addresses("kv"), timeout=30.0, tls=context) as client:
             return await store_branches(client)
 
     rows = []
@@ -219,7 +219,7 @@ def needs_operator(report: SweepReport, now: float) -> bool:
     late = False
     for text, _, _ in report.in_doubt:
         gtid = parse(text)
-        late = late or (gtid is not None and now > gtid.deadline + GRACE_SECONDS)
+        late = late or (gtid is not None and now > gtid.deadline + GRACE / SECOND)
     return bool(late or report.orphaned or report.unreachable or report.unknown or txn_format.heuristics(report))
 
 

@@ -14,6 +14,7 @@ from quorate.cli.commands.registry import TOKEN, TOKEN_FILE, token_of
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.services import HOST, SERVICES
 from quorate.common.address import is_host_port, is_loopback, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.console.server import ConsoleServer
 from quorate.console.sources import Sources
 from quorate.errors import UsageError
@@ -36,8 +37,8 @@ _ENDPOINTS: Final = {
     "sentinel": "the sentinels",
     "kv": "the native ports of the key-value store",
 }
-_TIMEOUT_S: Final = 4.0
-_WRITE_TIMEOUT_S: Final = 20.0
+_TIMEOUT: Final = 4 * SECOND
+_WRITE_TIMEOUT: Final = 20 * SECOND
 
 
 class _Access(NamedTuple):
@@ -113,8 +114,8 @@ def run(arguments: argparse.Namespace) -> int:
 
     def connect(env: AsyncioEnvironment) -> Sources:
         create = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
-        sources = create(_TIMEOUT_S)
-        sources.writers = create(_WRITE_TIMEOUT_S) if arguments.write else None
+        sources = create(_TIMEOUT / SECOND)
+        sources.writers = create(_WRITE_TIMEOUT / SECOND) if arguments.write else None
         return sources
 
     def main(env: AsyncioEnvironment) -> loop.Stopper:

@@ -20,11 +20,12 @@ from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
 from quorate.cluster.security import record_protections, secured_options, secured_probes
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
-from quorate.cluster.supervisor import STOP_SECONDS, STOP_SIGNALS, Supervisor
+from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
 
-_DETACH_SECONDS = 120.0
+_DETACH_TIMEOUT = 2 * MINUTE
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -54,7 +55,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--timeout",
         metavar="SECONDS",
         type=float,
-        help=f"fail if the start takes longer (default: {_DETACH_SECONDS:g} with --detach, otherwise no limit)",
+        help=f"fail if the start takes longer "
+        f"(default: {_DETACH_TIMEOUT / SECOND:g} with --detach, otherwise no limit)",
     )
     parser.add_argument(
         "--faults",
@@ -168,14 +170,14 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
         folder.lock,
         ready,
         # A clean shutdown saves data, and waits for members that a fault has removed.
-        0 if arguments.temporary else STOP_SECONDS,
+        0 if arguments.temporary else STOP_TIMEOUT / SECOND,
         control=os.path.join(folder.path, CONTROL),
         network=arguments.faults,
         parent=arguments.with_parent,
         description=description,
         console=console,
         repeat_table=sys.stderr.isatty() and not arguments.detach,
-        ready_seconds=arguments.timeout or (_DETACH_SECONDS if arguments.detach else math.inf),
+        ready_seconds=arguments.timeout or (_DETACH_TIMEOUT / SECOND if arguments.detach else math.inf),
     )
     # A test's cluster is not recorded, so that commands never find it by accident.
     with nullcontext() if of_a_test else discovery.recorded(folder.path):

@@ -23,14 +23,15 @@ from quorate.cluster.services.table import (
     directives_file,
 )
 from quorate.common.extras import install_command
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 
 _FILE = "redis.conf"
 _NOTE = "program"
 """The file that records which executable created the data."""
 _PROGRAMS = ("redis-server", "valkey-server")
-_PAUSE = 5.0
-"""The restart delay in seconds, long enough for the sentinels to promote a replica.
+_PAUSE = 5 * SECOND
+"""The restart delay, long enough for the sentinels to promote a replica.
 
 A master that came back at once might lack its last writes, and its replicas would then drop them too.
 """
@@ -127,5 +128,5 @@ SERVICE = Service(
     no_clock_advance_reason=(
         "the servers are external programs that use the system's clock; let keys expire sooner (PEXPIRE)"
     ),
-    pause=_PAUSE,
+    pause=_PAUSE / SECOND,
 )

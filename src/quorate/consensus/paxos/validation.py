@@ -15,6 +15,7 @@ A member can still stop the others by claiming another history, if it took part 
 The host closes the connection of a member that breaks a rule, before the core sees the message.
 """
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
@@ -36,21 +37,21 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
-_ORIGIN_MS = 1_577_836_800_000
-"""2020-01-01, in milliseconds since 1970."""
-_ELAPSED_MIN = 1 << 32
-"""The minimum elapsed time in milliseconds, for clocks that were never set."""
+_ORIGIN = 1_577_836_800 * SECOND
+"""2020-01-01, as the time since 1970."""
+_ELAPSED_MIN = (1 << 32) * MILLISECOND
+"""The minimum elapsed time, for clocks that were never set."""
 _ENTRIES_PER_MS = 1000
 """The assumed maximum number of entries per millisecond."""
 
 
 class Bounds:
-    """The upper bounds of ballots and indices at ``wall_ms``, in milliseconds since 1970."""
+    """The upper bounds of ballots and indices at ``wall_ms``, as the time since 1970."""
 
     __slots__ = ("ballot", "index")
 
     def __init__(self, wall_ms: int) -> None:
-        elapsed_ms = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
+        elapsed_ms = max(wall_ms - _ORIGIN // MILLISECOND, _ELAPSED_MIN // MILLISECOND)
         self.ballot = ballot_of(elapsed_ms + 1, 0)
         """The exclusive upper bound of ballots."""
         self.index = elapsed_ms * _ENTRIES_PER_MS

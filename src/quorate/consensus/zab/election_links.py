@@ -40,7 +40,7 @@ from quorate.errors import RemoteProtocolError
 
 log = getLogger(__name__)
 
-DIAL_TIMEOUT_MS = 5000
+DIAL_TIMEOUT = 5 * SECOND
 HANDSHAKE_TIMEOUT = 5 * SECOND
 """The timeout for the initial message and the login, and for the rest of a partly received notification."""
 LOGIN_GRACE = 1 * SECOND
@@ -142,7 +142,7 @@ class ElectionLinks:
             host, port = addresses[(self._dials[sid] - 1) % len(addresses)]
         else:
             host, port = self.env.random.choice(addresses)
-        self.env.connect(host, port, _ElectionLink(self, sid), DIAL_TIMEOUT_MS)
+        self.env.connect(host, port, _ElectionLink(self, sid), DIAL_TIMEOUT // MILLISECOND)
 
     # ---- calls from the links
 

@@ -27,7 +27,7 @@ from quorate.net.time_slicing import pace_reading
 
 log = getLogger(__name__)
 
-DIAL_TIMEOUT_MS = 2000
+DIAL_TIMEOUT = 2 * SECOND
 LOGIN_TIMEOUT = 5 * SECOND
 STREAM_QUEUE_BYTES = 1 << 20
 """The bytes of a snapshot that are kept in the connection's send queue."""
@@ -101,7 +101,7 @@ class QuorumLinks:
         """Dial a leader at the next of its addresses, and abandon any earlier dial that has not completed."""
         host, port = addresses[self.dials % len(addresses)]
         self.dials += 1
-        self.env.connect(host, port, QuorumLink(self, self.dials), DIAL_TIMEOUT_MS)
+        self.env.connect(host, port, QuorumLink(self, self.dials), DIAL_TIMEOUT // MILLISECOND)
 
     def number(self, link: "QuorumLink") -> int:
         self._numbers -= 1

@@ -8,6 +8,7 @@ pushed to the bound can continue. Election rounds are bounded in the same way, a
 
 from typing import Final
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -24,10 +25,10 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
-_ORIGIN_MS: Final = 1_193_875_200_000
-"""2007-11-01, in milliseconds since 1970."""
-_ELAPSED_MIN: Final = 1 << 38
-"""The minimum elapsed time in milliseconds, for clocks that were never set."""
+_ORIGIN: Final = 1_193_875_200 * SECOND
+"""2007-11-01, as the time since 1970."""
+_ELAPSED_MIN: Final = (1 << 38) * MILLISECOND
+"""The minimum elapsed time, for clocks that were never set."""
 
 _CHECKED_TYPES: Final = frozenset(
     (Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap, NewLeader)
@@ -38,7 +39,7 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
     """Raise RemoteProtocolError for an impossible epoch or round. Call it before the core sees the message."""
     if type(message) not in _CHECKED_TYPES:
         return  # the core compares the other messages with values that it already has
-    passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
+    passed = max(wall_ms - _ORIGIN // MILLISECOND, _ELAPSED_MIN // MILLISECOND)
     if isinstance(message, Proposals):
         # Zxids increase within a message, so the last one suffices.
         epoch = epoch_of(message.entries[-1].zxid) if message.entries else 0

@@ -10,6 +10,7 @@ import os
 from typing import Final
 from urllib.parse import parse_qsl
 
+from quorate.common.time_units import SECOND
 from quorate.console.forms import Form, Notice, editor, kafka
 from quorate.console.query import HEX, Query
 from quorate.console.sources import Sources
@@ -22,7 +23,7 @@ from quorate.registry.client import errors as consul_errors
 _FORMS: Final = kafka.FORMS | editor.FORMS
 _FIELDS_MAX: Final = 20
 _REMEMBERED: Final = 64
-_TIMEOUT_S: Final = 25.0
+_TIMEOUT: Final = 25 * SECOND
 
 Page = tuple[int, str, Context]
 """A status, a template's name, and its variables."""
@@ -45,7 +46,7 @@ class FormHandler:
         form = _FORMS[query.path]
         context = form.describe(query)
         if body is None:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with asyncio.timeout(_TIMEOUT / SECOND):
                 status, fields, found = 200, {}, await form.load(self._sources, query)
         else:
             fields = await asyncio.to_thread(_parse, body)
@@ -62,12 +63,12 @@ class FormHandler:
 
     async def _submit(self, form: Form, query: Query, fields: Query) -> str | tuple[int, Context]:
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with asyncio.timeout(_TIMEOUT / SECOND):
                 outcome = await form.submit(self._sources, query, fields)
         except (QuorateError, TimeoutError) as error:
             if not _may_have_written(error):
                 return 422, {"notice": Notice(form.failure, str(error))}
-            reason = str(error) or f"no response within {_TIMEOUT_S:g} s"
+            reason = str(error) or f"no response within {_TIMEOUT / SECOND:g} s"
             text = f"The change may have been made, so check that before you repeat it. The cause: {reason}"
             return 504, {"notice": Notice("The outcome is unknown", text, "warn")}
         return outcome if isinstance(outcome, str) else (409, outcome)

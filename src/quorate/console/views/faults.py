@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
 from quorate.cluster.faults import ACTIONS, FIELDS, SERVICES
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
@@ -20,9 +21,9 @@ from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
 
 _FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule", "remove_rules")
-_WINDOW_S: Final = 60
+_WINDOW: Final = 1 * MINUTE
 _EVENTS_SHOWN: Final = 40
-_AFTERMATH_S: Final = 60
+_AFTERMATH: Final = 1 * MINUTE
 """A later change of role is not attributed to the fault."""
 
 
@@ -115,7 +116,7 @@ async def faults(sources: Sources, query: Query) -> Context:
         raise NotFoundError(f"the cluster does not run {service[:40]!r}; it has {', '.join(services)}")
     members = [member for member in everyone if _service_of(member["name"]) == service]
     events = [event for event in events if _service_of(event["member"]) in (service, "")]
-    window, now = query.number("window") or _WINDOW_S, time.time()
+    window, now = query.number("window") or _WINDOW // SECOND, time.time()
     kind = TARGETS[service]
     writer = _writer_of(sources, kind)
     lanes = [lane(member, events, now, window) for member in members]
@@ -187,7 +188,7 @@ def with_delays(events: Sequence[Mapping[str, Any]]) -> list[Context]:
     injected = float("-inf")
     for event in events:
         delay = event["time"] - injected
-        rows.append({"event": event, "delay": None if event["fault"] or delay > _AFTERMATH_S else delay})
+        rows.append({"event": event, "delay": None if event["fault"] or delay > _AFTERMATH // SECOND else delay})
         if event["fault"]:
             injected = event["time"]
     return rows

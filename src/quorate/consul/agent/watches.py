@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.config.model import WatchConfig
 from quorate.net.http.message import Pending, Request, Response
@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 Invoke = Callable[[WatchConfig, str, bytes, Callable[[], None]], None]
 """Runs a watch's handler with an index and a line of JSON, and calls the last argument when the handler has ended."""
 _PAUSE: Final = 50 * MILLISECOND
-_RETRY_MAX_S: Final = 15
+_RETRY_MAX: Final = 15 * SECOND
 _KEY_TYPES: Final = ("key", "keyprefix")
 
 
@@ -88,7 +88,7 @@ class _Watch:
         kind = self.config.type
         if response.status != 200 and not (response.status == 404 and kind in _KEY_TYPES):
             self._blocking, self._failures = [], self._failures + 1
-            delay_s = min(self._failures, _RETRY_MAX_S)
+            delay_s = min(self._failures, _RETRY_MAX // SECOND)
             reason = response.body[:200].decode(errors="replace").strip()
             log.warning("%s: the watch failed, and is retried in %d s: %s", self.config.source, delay_s, reason)
             self._schedule(delay_s * 1000 * MILLISECOND)

@@ -9,6 +9,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.common.address import is_address
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
@@ -32,11 +33,11 @@ from quorate.registry.state.records import (
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
-INTERVAL_MIN_MS: Final = 1_000
-REMOVE_AFTER_MIN_MS: Final = 60_000
-TIMEOUT_MS: Final = 10_000
+INTERVAL_MIN: Final = 1 * SECOND
+REMOVE_AFTER_MIN: Final = 1 * MINUTE
+TIMEOUT: Final = 10 * SECOND
 """The timeout of a check that specifies none."""
-_TIMEOUTS_MS: Final = {SCRIPT: 30_000}
+_TIMEOUTS: Final = {SCRIPT: 30 * SECOND}
 META_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
 _META_KEY = re.compile(r"[A-Za-z0-9_-]*")
 _ALIASES = {
@@ -352,11 +353,11 @@ def check(fields: Fields, id_: str, name: str, bad_status: str) -> Check:
         kind=kind,
         target=targets.get(kind, ""),
         ttl_ms=-(-ttl // 1_000_000) if kind == TTL else 0,
-        interval_ms=max(interval // 1_000_000, INTERVAL_MIN_MS) if is_periodic else 0,
-        timeout_ms=(max(timeout // 1_000_000, 1) if timeout > 0 else _TIMEOUTS_MS.get(kind, TIMEOUT_MS))
+        interval_ms=max(interval, INTERVAL_MIN) // MILLISECOND if is_periodic else 0,
+        timeout_ms=max((timeout if timeout > 0 else _TIMEOUTS.get(kind, TIMEOUT)) // MILLISECOND, 1)
         if is_periodic
         else 0,
-        remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
+        remove_after_ms=max(remove_after, REMOVE_AFTER_MIN // MILLISECOND) if remove_after > 0 else NEVER,
         passing_after=max(fields.integer("SuccessBeforePassing"), 0),
         critical_after=max(fields.integer("FailuresBeforeCritical"), 0),
         definition=_run_settings(fields, kind, args, authorization),

@@ -10,8 +10,9 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+from quorate.common.time_units import SECOND
 from quorate.consul.dns.settings import DnsSettings
-from quorate.consul.http.limits import RECONNECT_TIMEOUT_S
+from quorate.consul.http.limits import RECONNECT_TIMEOUT
 
 Address = tuple[str, int]
 """An IP address without brackets, and a port."""
@@ -194,7 +195,7 @@ class AgentConfig(NamedTuple):
     retry_interval: float = 30.0
     retry_max: int = 0
     """The number of retries after which the agent exits with status 1. 0 means no limit."""
-    reconnect_timeout: float = RECONNECT_TIMEOUT_S
+    reconnect_timeout: float = RECONNECT_TIMEOUT / SECOND
     """The time for which the servers keep the node of a failed agent."""
     encrypt: bytes = b""
     """The gossip key (16, 24 or 32 bytes), or empty. In Consul, only agents that know it can join."""

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from quorate.common.go_duration import format_duration, parse_duration
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import DECODE_FAILED, HttpError
@@ -48,7 +48,7 @@ TTL_MULTIPLIER = 2
 """A session expires after this many TTLs without a renewal."""
 _MISSING_NODE = "Missing node registration"
 _POLL_INTERVAL = 2 * SECOND
-_DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
+_DELAY_DEFAULT, _DELAY_MAX = 15 * SECOND, 1 * MINUTE
 
 
 class SessionEndpoints:

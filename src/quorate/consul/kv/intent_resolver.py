@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
+from quorate.common.time_units import SECOND
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire
@@ -17,7 +18,7 @@ from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.kv.store.intents import Intent
 
-WAIT_SECONDS = 2.0
+WAIT = 2 * SECOND
 """The time that a write waits for transactions that lock its keys."""
 Value = TypeVar("Value")
 Callback = Callable[[Value | HttpError], None]
@@ -44,7 +45,7 @@ class IntentResolver:
                 result = locked(result.lockers)
             callback(result)
 
-        work = intent_resolver.execute(kind, body, service.replica.group, WAIT_SECONDS, first=first)
+        work = intent_resolver.execute(kind, body, service.replica.group, WAIT / SECOND, first=first)
         self.run(work, ended, again=again)
 
     def settle(self, found: Sequence[tuple[KvService, Intent]], callback: Callback[bool]) -> None:

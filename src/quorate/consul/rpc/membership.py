@@ -11,11 +11,11 @@ from typing import Final
 from zlib import crc32
 
 from quorate.common.address import join_host_port
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.http.limits import RECONNECT_TIMEOUT_S
+from quorate.consul.http.limits import RECONNECT_TIMEOUT
 from quorate.consul.rpc.member import ALIVE, FAILED, LEFT, AgentMember
-from quorate.consul.rpc.protocol import AGENT, SERF_TTL_MS
+from quorate.consul.rpc.protocol import AGENT, SERF_TTL
 from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Transaction
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, TTL, Check, Instance, Key, Node
 from quorate.registry.state.rows import Document, Table
@@ -30,10 +30,10 @@ _SERF: Final = Check(
     PASSING,
     "Agent alive and reachable",
     kind=TTL,
-    ttl_ms=SERF_TTL_MS,
+    ttl_ms=SERF_TTL // MILLISECOND,
     definition={"type": ""},
 )
-_TOMBSTONE_MS: Final = 24 * 3_600_000
+_TOMBSTONE_RETENTION: Final = 1 * DAY
 _TOMBSTONES_MAX: Final = 500
 _REAP_INTERVAL: Final = 15 * SECOND
 
@@ -67,7 +67,7 @@ def is_alive(node: Node | None) -> bool:
 def _is_intact(node: Node, member: AgentMember) -> bool:
     """Return whether the node is as its agent registered it. ``/v1/catalog/register`` can overwrite these fields."""
     serf = node.check(SERF_HEALTH)
-    expires = serf is not None and (serf.kind, serf.ttl_ms) == (TTL, SERF_TTL_MS)
+    expires = serf is not None and (serf.kind, serf.ttl_ms) == (TTL, SERF_TTL // MILLISECOND)
     return expires and (member_of(node), node.id, node.address) == (member, member.id, member.address)
 
 
@@ -79,7 +79,7 @@ class Membership:
         self._registry = backend.registry
         self._nodes = backend.catalog.nodes
         self._catalog = backend.catalog
-        self.reconnect_timeout = RECONNECT_TIMEOUT_S
+        self.reconnect_timeout = RECONNECT_TIMEOUT / SECOND
         """The time that a failed node stays in the catalog, in seconds."""
         self._sums: dict[str, int] = {}
         """By node, the sum of the indexes of the instances that its agent wrote."""
@@ -155,7 +155,7 @@ class Membership:
 
     def _tombstones(self) -> dict[str, Document]:
         """Return the agents that left within a day, oldest first."""
-        oldest = self._env.wall_ms() - _TOMBSTONE_MS
+        oldest = self._env.wall_ms() - _TOMBSTONE_RETENTION // MILLISECOND
         recent = [(name, one) for name, one in self._left.items() if one["at"] > oldest]
         return dict(sorted(recent, key=lambda item: item[1]["ModifyIndex"]))
 

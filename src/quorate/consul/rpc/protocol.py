@@ -40,7 +40,7 @@ TOKEN: Final = f"{PREFIX}token"
 CONFLICT: Final = 409
 """The status for an agent that the cluster refuses, and for a write with an old epoch."""
 HEARTBEAT_INTERVAL: Final = 2 * SECOND
-SERF_TTL_MS: Final = 8000
+SERF_TTL: Final = 8 * SECOND
 """An agent that has reached no server for this long is failed. Within it, an agent can try every server four times."""
 TOKEN_HEADER: Final = "x-consul-token"
 AGENT: Final = "agent"

@@ -10,11 +10,11 @@ from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
 from quorate.common.environment import BaseHandler, Connection, Environment
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response, Router
 
-_CONNECT_MS: Final = 3000
+_CONNECT_TIMEOUT: Final = 3 * SECOND
 _IDLE_MAX: Final = 64
 _IDLE_TIMEOUT: Final = 20 * SECOND
 """Far below the servers' idle timeout, because a write is lost if a server closes the connection as it is sent."""
@@ -97,7 +97,7 @@ class HttpTransport:
         else:
             channel = _Channel(self._env, self._backlog, self._idle)
             channel.start(_encode(request), callback)
-            self._env.connect(*self._address, channel, _CONNECT_MS)
+            self._env.connect(*self._address, channel, _CONNECT_TIMEOUT // MILLISECOND)
         return channel.abort
 
     def close_idle(self, everything: bool) -> None:

@@ -32,7 +32,7 @@ _DEAD_AFTER: Final = (2 * SECOND, 10 * SECOND)
 _CATCH_UP_TIMEOUT: Final = 1 * MINUTE
 _SHORT_CATCH_UP_TIMEOUT: Final = 1 * SECOND
 _REMOVE_PATH: Final = "/remove"
-_REMOVE_TIMEOUT_MS: Final = 7000
+_REMOVE_TIMEOUT: Final = 7 * SECOND
 _RETRY_DELAY: Final = 100 * MILLISECOND
 _REFUSED, _RETRY = 409, 503
 _CANNOT_REMOVE: Final = "the server cannot be removed"
@@ -222,7 +222,7 @@ class Autopilot:
 
     def remove(self, id_: str, done: Callable[[str], None]) -> None:
         """Remove a server. ``done`` receives an error text, or an empty one once this server's list shows that."""
-        deadline = self._env.now() + _REMOVE_TIMEOUT_MS * MILLISECOND
+        deadline = self._env.now() + _REMOVE_TIMEOUT
         self._attempt(id_, deadline, done)
 
     def leave(self, done: Callable[[str], None]) -> None:
@@ -253,7 +253,7 @@ class Autopilot:
             self._remove_here(id_, responded)
         else:
             request = self._membership.discovery.request
-            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT_MS, responded)
+            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT // MILLISECOND, responded)
 
     def _forwarded(self, request: Request) -> Pending:
         pending = Pending()

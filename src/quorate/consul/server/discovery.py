@@ -28,8 +28,8 @@ INTERVAL: Final = 1 * SECOND
 FORGET_AFTER: Final = 30 * SECOND
 """A server that is not a voter is forgotten after this time without a response."""
 _STATUS_PATH: Final = "/status"
-_TIMEOUT_MS: Final = 3000
-_STATUS_AGE_MAX: Final = 2 * INTERVAL + _TIMEOUT_MS * MILLISECOND
+_TIMEOUT: Final = 3 * SECOND
+_STATUS_AGE_MAX: Final = 2 * INTERVAL + _TIMEOUT
 _JOIN_INTERVAL: Final = 30 * SECOND
 """The interval between requests to a join address while the server is healthy."""
 _STATUS_BYTES_MAX: Final = 256 << 10
@@ -133,7 +133,7 @@ class Discovery:
             self.add(text)
             done("")
 
-        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT_MS, responded)
+        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT // MILLISECOND, responded)
 
     def request(self, address: str, path: str, body: bytes, timeout_ms: int, callback: ResponseCallback) -> None:
         """Send a request to a handler in the ``routes`` of the server at ``address``."""
@@ -196,7 +196,7 @@ class Discovery:
                 _STATUS_PATH,
                 (),
                 body,
-                _TIMEOUT_MS,
+                _TIMEOUT // MILLISECOND,
                 callback,
                 _STATUS_BYTES_MAX,
                 keep=True,

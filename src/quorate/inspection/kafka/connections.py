@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Handler
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import (
@@ -66,7 +66,7 @@ _ERRORS: Final[dict[ErrorCode, type[InspectionError]]] = {
     ErrorCode.GROUP_ID_NOT_FOUND: NotFoundError,
     ErrorCode.TOPIC_ALREADY_EXISTS: AlreadyExistsError,
 }
-_NEXT_BROKER_S: Final = 0.5
+_NEXT_BROKER_DELAY: Final = 500 * MILLISECOND
 """If a broker has not sent the metadata after this long, the next one is asked too."""
 
 
@@ -231,7 +231,9 @@ class Connections:
                 if untried:
                     address = untried.pop(0)
                     in_flight[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
-                done, _ = await asyncio.wait(in_flight, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
+                done, _ = await asyncio.wait(
+                    in_flight, timeout=_NEXT_BROKER_DELAY / SECOND, return_when=asyncio.FIRST_COMPLETED
+                )
                 for task in done:
                     address = in_flight.pop(task)
                     if isinstance(task.exception(), RetriableError):

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.inspection.errors import InspectionError, NotFoundError
 from quorate.inspection.kafka import topics
 from quorate.inspection.kafka.connections import Connections, RetriableError, check, gather
@@ -21,8 +22,8 @@ _DECOMPRESSED_BYTES: Final = 128 << 20
 _CHUNK_BYTES: Final = 1 << 20
 _CHUNK_RECORDS: Final = 1000
 """The limits of one list that a stream yields."""
-_FOLLOW_WAIT_MS: Final = 250
-_REFRESH_S: Final = 5.0
+_FOLLOW_WAIT: Final = 250 * MILLISECOND
+_REFRESH_INTERVAL: Final = 5 * SECOND
 """The interval at which a followed topic is checked for new partitions."""
 _ABORT_KEY: Final = b"\0\0"
 """The type in the key of a control record that aborts a transaction. It follows a version of two bytes."""
@@ -139,7 +140,7 @@ class Consumer:
             cursor.position, cursor.end, cursor.since = cursor.end or 0, None, None
         refreshed = loop.time()
         while True:
-            stale = loop.time() - refreshed > _REFRESH_S
+            stale = loop.time() - refreshed > _REFRESH_INTERVAL / SECOND
             if stale:
                 refreshed = loop.time()
             if self._all:
@@ -197,7 +198,7 @@ class Consumer:
             for each in cursors
         ]
         message = {
-            "max_wait_ms": _FOLLOW_WAIT_MS if cursors[0].end is None else 0,
+            "max_wait_ms": _FOLLOW_WAIT // MILLISECOND if cursors[0].end is None else 0,
             "min_bytes": 1,
             "max_bytes": _FETCH_BYTES,
             "isolation_level": int(self._committed),

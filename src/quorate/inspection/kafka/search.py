@@ -6,11 +6,12 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.inspection.kafka.consumer import Consumer
 from quorate.inspection.kafka.model import Record, SearchResult
 
 _RECORDS_MAX: Final = 100_000
-_SECONDS_MAX: Final = 3.0
+_TIME_MAX: Final = 3 * SECOND
 """The limits of one step."""
 
 
@@ -37,7 +38,7 @@ async def scan(consumer: Consumer, matches: Callable[[Record], bool], limit: int
             positions |= consumer.passed
             # Each step first fetches from all partitions. If that counted, a wide topic would leave no time to scan.
             if positions:
-                deadline = min(deadline, loop.time() + _SECONDS_MAX)
+                deadline = min(deadline, loop.time() + _TIME_MAX / SECOND)
             # One Fetch has many chunks, and other tasks must not wait for all of them.
             await asyncio.sleep(0)
     return SearchResult(found, scanned, positions, 0, None)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError, UnreachableError
 from quorate.inspection.kafka.connections import Connections, RetriableError, check, gather
@@ -22,7 +23,7 @@ LATEST: Final = -1
 _TOPIC_RESOURCE: Final = 2
 _TOPIC_SOURCE: Final = 1
 """The ``config_source`` of a setting that is set on the topic."""
-_PROPAGATION_S: Final = (0.05, 0.15, 0.3)
+_PROPAGATION_PAUSES: Final = (50 * MILLISECOND, 150 * MILLISECOND, 300 * MILLISECOND)
 """The pauses before a topic is reported as missing. A broker may not have heard of a new topic yet."""
 _NAME_MAX: Final = 249
 _SET: Final = 0
@@ -59,8 +60,8 @@ async def find_all(connections: Connections, names: Iterable[str] | None) -> lis
 async def find(connections: Connections, name: str) -> Topic:
     """Return a topic without its offsets. Raises NotFoundError."""
     _check_name(name)
-    for pause in (0, *_PROPAGATION_S):
-        await asyncio.sleep(pause)
+    for pause in (0, *_PROPAGATION_PAUSES):
+        await asyncio.sleep(pause / SECOND)
         for row in (await connections.metadata([name]))["topics"]:
             if row["error_code"] != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 check(row, f"describe topic {name}")

@@ -9,14 +9,14 @@ from collections.abc import Collection
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import HOUR, MILLISECOND, MINUTE
 
 UNKNOWN: Final = -1
 """The cluster's time while only one clock is known. Nothing is that old, so nothing expires."""
 _TIME_MAX: Final = 1 << 62
-_ALONE_MS: Final = 3_600_000
+_ALONE_TIME: Final = 1 * HOUR
 """The time after which an active controller stops waiting for a second clock. The others may be gone for good."""
-_GAP_MS: Final = 600_000
+_REPORT_GAP: Final = 10 * MINUTE
 """After this long without a heartbeat, the controller has not been active, and begins to wait again."""
 
 
@@ -27,7 +27,7 @@ class ClusterClock:
         self._env = env
         self._origins: dict[int, int] = {}
         """Each node's wall time at the origin of our monotonic clock, in milliseconds."""
-        self._active_since = self._reported_at = -_GAP_MS
+        self._active_since = self._reported_at = -_REPORT_GAP // MILLISECOND
 
     def report(self, controller: int, broker: int, wall_ms: int, registered: Collection[int]) -> int:
         """Record a broker's clock, and return the cluster's time in milliseconds, or UNKNOWN.
@@ -36,12 +36,12 @@ class ClusterClock:
         ``registered``, so that retention continues.
         """
         now = self._env.now() // MILLISECOND
-        if now - self._reported_at >= _GAP_MS:
+        if now - self._reported_at >= _REPORT_GAP // MILLISECOND:
             self._active_since = now
         self._reported_at = now
         self._origins[broker] = min(wall_ms, _TIME_MAX) - now
         self._origins[controller] = self._env.wall_ms() - now
         origins = sorted(origin for node, origin in self._origins.items() if node in registered or node == controller)
-        if len(origins) == 1 < len(registered) and now - self._active_since < _ALONE_MS:
+        if len(origins) == 1 < len(registered) and now - self._active_since < _ALONE_TIME // MILLISECOND:
             return UNKNOWN
         return origins[(len(origins) - 1) // 2] + now

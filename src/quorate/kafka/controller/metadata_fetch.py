@@ -15,7 +15,7 @@ from itertools import islice
 from struct import Struct
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.terms import TermHistory
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
@@ -35,7 +35,7 @@ KRAFT_SNAPSHOT = -1
 """The snapshot end offset that requests Apache Kafka's metadata on this controller (``quorum.initial_state``)."""
 _CHUNKS_PER_TURN = 3
 """The number of chunks of a snapshot to encode in one turn of the event loop. Each takes about 10 ms."""
-_WAIT_MAX_MS = 5_000
+_WAIT_MAX = 5 * SECOND
 _NOT_REPORTED = -2
 
 
@@ -142,7 +142,7 @@ class MetadataFetchApis:
         if has_data or self._reported[connection] != self._leader():
             self._end(waiting)
             return
-        wait = min(max(message["max_wait_ms"], 0), _WAIT_MAX_MS) * MILLISECOND
+        wait = min(max(message["max_wait_ms"], 0) * MILLISECOND, _WAIT_MAX)
         waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._expire(waiting))
         self._waiting[waiting] = None
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import (
     AWAIT_SYNCS,
@@ -70,9 +70,9 @@ PRODUCERS_PER_TURN: Final = 5000
 """The expiration check yields to the event loop after this many producers."""
 _LOGS_PER_MS: Final = 100
 """A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
-_FULL_RETENTION_MS: Final = 1_000
+_FULL_RETENTION: Final = 1 * SECOND
 """The longest pause between two passes of retention while the disk is full."""
-_RECENT_MS: Final = 5_000
+_RECENT_TIME: Final = 5 * SECOND
 """A batch is served without verification for at most twice this time after it was appended."""
 
 
@@ -196,12 +196,12 @@ class LogDirectory:
             (self._save_high_watermarks, schedule.high_watermarks, schedule.high_watermarks),
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
-            (self._age, _RECENT_MS, _RECENT_MS),
+            (self._age, _RECENT_TIME // MILLISECOND, _RECENT_TIME // MILLISECOND),
         ):
             self._volume.run(self._repeat(work, delay, interval))
         self._volume.run(self._run_producer_expiration())
         self._volume.run(self._run_retention())
-        interval = min(_RECENT_MS, schedule.recovery_points)
+        interval = min(_RECENT_TIME // MILLISECOND, schedule.recovery_points)
         self._volume.run(run_checkpointer(self._volume, self.logs, schedule.recovery_bytes, interval))
         if schedule.scrub_rate:
             self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
@@ -498,7 +498,7 @@ class LogDirectory:
     def _run_retention(self) -> Steps:
         delay = self._volume.schedule.initial_delay
         while self._volume.error is None:
-            yield self._volume.sleep(min(delay, _FULL_RETENTION_MS) if self._volume.full else delay)
+            yield self._volume.sleep(min(delay, _FULL_RETENTION // MILLISECOND) if self._volume.full else delay)
             if self._volume.error is None:
                 yield from self._delete_old((yield self._confirm))
             delay = self._volume.schedule.retention

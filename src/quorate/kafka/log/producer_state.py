@@ -12,13 +12,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, BatchHeader, records
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
-EXPIRATION_MS: Final = DEFAULT_SCHEDULE.producer_expiration
+EXPIRATION: Final = DEFAULT_SCHEDULE.producer_expiration * MILLISECOND
 """The default of ``producer.id.expiration.ms``. A producer that is idle for this long expires."""
 PRODUCERS_RETAINED: Final = 1000
 """This many of the most recent producers survive a restart, regardless of the clock.
@@ -383,7 +384,7 @@ class ProducerStateManager:
                     state = state._replace(txn_first_offset=-1)
                 self._packed[producer_id] = _STATE.pack(*state)
 
-    def expire(self, producer_ids: Iterable[int], now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
+    def expire(self, producer_ids: Iterable[int], now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND) -> None:
         """Remove those of ``producer_ids`` that have been idle for too long. Unknown ones are ignored.
 
         Call it periodically for every producer, with a monotonic ``now_ms``.
@@ -445,7 +446,9 @@ class ProducerStateManager:
         return _HEAD.pack(1, crc32c(content[_CRC_END:]), len(entries)) + content[_HEAD.size :]
 
 
-def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> ProducerStateManager | None:
+def unpack_producers(
+    content: bytes, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND
+) -> ProducerStateManager | None:
     """Decode a ``.snapshot`` file without its expired producers, or return None if it is damaged."""
     if len(content) < _HEAD.size:
         return None

@@ -7,6 +7,7 @@ The clients are ``quorate.inspection.kafka`` and the Kafka participant of ``quor
 import struct
 from typing import Final
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 RETRIABLE: Final = frozenset(
@@ -35,8 +36,8 @@ RETRIABLE: Final = frozenset(
     }
 )
 """The errors after which a client sends the request again, with fresh metadata."""
-_BACKOFF_S: Final = 0.002
-_BACKOFF_MAX_S: Final = 0.25
+_BACKOFF: Final = 2 * MILLISECOND
+_BACKOFF_MAX: Final = 250 * MILLISECOND
 
 BrokerVersions = dict[int, tuple[int, int]]
 """The oldest and newest version that a broker supports, by API key."""
@@ -44,7 +45,7 @@ BrokerVersions = dict[int, tuple[int, int]]
 
 def next_backoff(previous: float) -> float:
     """Return the seconds to wait before a retry. ``previous`` is the last result, or 0 before the first retry."""
-    return min(previous * 2, _BACKOFF_MAX_S) or _BACKOFF_S
+    return min(previous * 2, _BACKOFF_MAX / SECOND) or _BACKOFF / SECOND
 
 
 def broker_versions(response: Message) -> BrokerVersions:

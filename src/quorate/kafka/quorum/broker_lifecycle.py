@@ -11,7 +11,7 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.cluster_clock import UNKNOWN
 from quorate.kafka.metadata.image import Endpoint, MetadataDelta, MetadataImage
@@ -25,9 +25,9 @@ log = getLogger(__name__)
 _BACKOFF_MIN = 50 * MILLISECOND
 _BACKOFF_MAX = 1 * SECOND
 """The bounds of the exponential backoff between failed attempts."""
-_SKEW_MAX_MS = 60_000
+_SKEW_MAX = 1 * MINUTE
 _SKEW_WARNING_DELAY = 30 * SECOND
-"""The broker warns when its clock has differed from the cluster's by more than ``_SKEW_MAX_MS`` for this long."""
+"""The broker warns when its clock has differed from the cluster's by more than ``_SKEW_MAX`` for this long."""
 _FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
 )
@@ -154,7 +154,7 @@ class BrokerLifecycleManager:
     def _set_cluster_time(self, time: int) -> None:
         now, skew = self._env.now(), self._env.wall_ms() - time
         self._cluster_time = time, now
-        if time >= 0 and abs(skew) <= _SKEW_MAX_MS:
+        if time >= 0 and abs(skew) <= _SKEW_MAX // MILLISECOND:
             self._warn_at = now + _SKEW_WARNING_DELAY
         elif self._warn_at is not None and now >= self._warn_at:
             self._warn_at = None

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 log = getLogger(__name__)
 
-_WAIT_MS = 1_000
+_WAIT = 1 * SECOND
 _RESPONSE_TIMEOUT = 3 * SECOND
 _LEADERLESS_MAX = 1 * SECOND
 """The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
@@ -135,7 +135,7 @@ class MetadataObserver:
 
     def _fetch(self) -> None:
         assert self._link is not None
-        request = _fetch_request(self.image.offset + 1, _WAIT_MS) | self._positions()
+        request = _fetch_request(self.image.offset + 1, _WAIT // MILLISECOND) | self._positions()
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
     def _on_fetch(self, response: Message | None) -> None:

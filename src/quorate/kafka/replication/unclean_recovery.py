@@ -18,7 +18,7 @@ from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.replication.contract import BrokerEpochLookup, ReplicaLog
 
 TIMEOUT: Final = 5 * SECOND
-"""Nanoseconds that a leader waits for absent replicas, unless it knows that it has lost records."""
+"""The time that a leader waits for absent replicas, unless it knows that it has lost records."""
 
 
 def rejoined_epoch(epoch: int) -> int:

@@ -24,6 +24,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.kv.client.connection import LOST, Channel, ConnectionLostError
 from quorate.kv.client.coordinator import AsyncCoordinatorClient
@@ -41,8 +42,8 @@ Value = TypeVar("Value")
 
 _NOW = wire.GET_HEAD.pack(0, 0)
 _CONFLICTS_BEFORE_TURN = 3
-_BACK_OFF = 0.002
-_BACK_OFF_MAX = 0.25
+_BACK_OFF = 2 * MILLISECOND
+_BACK_OFF_MAX = 250 * MILLISECOND
 _EVENTS_MAX = 10_000
 
 
@@ -433,7 +434,7 @@ class Client:
                 turn = await self._turn(transaction, deadline, seconds)
             if not turn:
                 # Full jitter spreads the conflicting clients over the whole pause.
-                pause = random.random() * min(_BACK_OFF * 2**conflicts, _BACK_OFF_MAX)
+                pause = random.random() * min(_BACK_OFF / SECOND * 2**conflicts, _BACK_OFF_MAX / SECOND)
                 await asyncio.sleep(min(pause, max(deadline - loop.time(), 0)))
 
     async def _turn(self, transaction: AsyncTransaction, deadline: float, seconds: float) -> int:

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from heapq import heapify, heappop, heappush
 from typing import cast
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import wire
 from quorate.runtime.process import fork
@@ -25,14 +26,14 @@ AS_COORDINATOR = ContextVar("quorate-kv-decides", default=False)
 """True while the current task acts as a coordinator, which may access transaction decisions."""
 _DECISION_OPS = frozenset((wire.WRITE, wire.GET, wire.LIST))
 GREETING = wire.MAGIC + bytes((wire.VERSION,))
-SILENT_SECONDS = 0.5
+SILENT_AFTER = 500 * MILLISECOND
 """The time without data from a member that owes a response, after which it is pinged."""
-LOST_SECONDS = 1.0
+LOST_AFTER = 1 * SECOND
 """The time without a response to the ping, after which the connection is closed."""
-IDLE_SECONDS = 5.0
-"""Replaces ``SILENT_SECONDS`` when only watches are open, because they may have no events."""
-_POLL_SECONDS = 0.02
-_POLL_IDLE_SECONDS = 0.5
+IDLE_TIMEOUT = 5 * SECOND
+"""Replaces ``SILENT_AFTER`` when only watches are open, because they may have no events."""
+_POLL_INTERVAL = 20 * MILLISECOND
+_POLL_INTERVAL_IDLE = 500 * MILLISECOND
 
 
 class ConnectionLostError(Exception):
@@ -189,18 +190,20 @@ class Channel(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
         self._idle = not self._pending
-        self._timer = self.loop.call_later(_POLL_IDLE_SECONDS if self._idle else _POLL_SECONDS, self._poll)
+        self._timer = self.loop.call_later(
+            _POLL_INTERVAL_IDLE / SECOND if self._idle else _POLL_INTERVAL / SECOND, self._poll
+        )
 
     def _check_liveness(self, now: float) -> None:
         """Ping a silent member, and close the connection if it stays silent."""
         silent = now - self._silent_since
         if self._ping_sent:
-            if silent >= LOST_SECONDS:
+            if silent >= LOST_AFTER / SECOND:
                 self.close()
-        elif silent >= (SILENT_SECONDS if self._pending else IDLE_SECONDS):
+        elif silent >= (SILENT_AFTER / SECOND if self._pending else IDLE_TIMEOUT / SECOND):
             self._silent_since = now
             self._ping_sent = True
-            ping = self.request(wire.HELLO, GREETING, now + 2 * LOST_SECONDS)
+            ping = self.request(wire.HELLO, GREETING, now + 2 * LOST_AFTER / SECOND)
             ping.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def _flush(self) -> None:

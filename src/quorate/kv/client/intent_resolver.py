@@ -6,13 +6,14 @@ import time
 from collections.abc import Sequence
 from typing import Protocol
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.client.errors import DeadlineExceededError, LockedError
 from quorate.kv.protocol import intent_resolver, items, results, wire
 from quorate.kv.protocol.intent_resolver import Pause, Settle, Submit, Value, Work
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result
 
-_RESERVE_SECONDS = 0.5
+_RESERVE = 500 * MILLISECOND
 """The time before the deadline in which a write to a locked key is not resent.
 
 It is at most a quarter of the time left.
@@ -64,7 +65,7 @@ class IntentResolver:
     ) -> Result:
         """Submit a command until no intent blocks it. The result is LOCKED if time runs out first."""
         left = max(deadline - asyncio.get_running_loop().time(), 0.0)
-        work = intent_resolver.execute(kind, body, group, left - min(left / 4, _RESERVE_SECONDS), own_intent, first)
+        work = intent_resolver.execute(kind, body, group, left - min(left / 4, _RESERVE / SECOND), own_intent, first)
         return await self.run(operation, work, [] if first is None else first.lockers, deadline, seconds)
 
     async def run(

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from quorate.common.address import is_host_port, is_loopback, split_host_port
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.kv.client.connection import GREETING, Channel, ConnectionLostError
 from quorate.kv.client.credentials import proof_from
@@ -24,12 +25,12 @@ from quorate.kv.protocol import wire
 from quorate.runtime.net import resolver
 from quorate.runtime.process import fork
 
-CONNECT_SECONDS = 2.0
-CONNECT_AGAIN_SECONDS = 0.25
+CONNECT_TIMEOUT = 2 * SECOND
+RECONNECT_TIMEOUT = 250 * MILLISECOND
 """The connect timeout for an address that has failed recently."""
-_RECENT_FAILURE_SECONDS = 10.0
-_PAUSE = 0.005
-_PAUSE_MAX = 0.2
+_FAILURE_MEMORY = 10 * SECOND
+_PAUSE = 5 * MILLISECOND
+_PAUSE_MAX = 200 * MILLISECOND
 
 
 class Shard:
@@ -119,8 +120,8 @@ class Router:
             raise RequestRejectedError("this client is closed")
         loop = asyncio.get_running_loop()
         failed = self._failed.get(address)
-        again = failed is not None and loop.time() - failed < _RECENT_FAILURE_SECONDS
-        seconds = CONNECT_AGAIN_SECONDS if again else CONNECT_SECONDS
+        again = failed is not None and loop.time() - failed < _FAILURE_MEMORY / SECOND
+        seconds = RECONNECT_TIMEOUT / SECOND if again else CONNECT_TIMEOUT / SECOND
         host, port = address
 
         async def attempt(ip: str) -> tuple[asyncio.Transport, Channel]:
@@ -196,7 +197,7 @@ class Router:
 
     async def ready(self, deadline: float, seconds: float) -> None:
         """Wait until the shards are known. Raises DeadlineExceededError, which names the time limit ``seconds``."""
-        pause = _PAUSE
+        pause = _PAUSE / SECOND
         while not self.shards:
             try:
                 await self._any()
@@ -204,7 +205,7 @@ class Router:
                 if asyncio.get_running_loop().time() >= deadline:
                     raise DeadlineExceededError("no member can be reached", seconds, False, str(error)) from None
                 await asyncio.sleep(pause)
-                pause = min(pause * 2, _PAUSE_MAX)
+                pause = min(pause * 2, _PAUSE_MAX / SECOND)
 
     def shard_of(self, key: bytes) -> Shard:
         """Return the shard of a key. ``ready`` must have returned before."""
@@ -273,7 +274,7 @@ class Router:
             RequestRejectedError: The member rejected the request.
             CompactedError: The requested revision has been compacted.
         """
-        pause = _PAUSE
+        pause = _PAUSE / SECOND
         reason = ""
         while True:
             shard = self.current(group)
@@ -310,7 +311,7 @@ class Router:
             if asyncio.get_running_loop().time() + pause >= deadline:
                 raise DeadlineExceededError(operation, seconds, write and sent, reason)
             await asyncio.sleep(pause * (0.5 + random.random() / 2))
-            pause = min(pause * 2, _PAUSE_MAX)
+            pause = min(pause * 2, _PAUSE_MAX / SECOND)
 
     async def _refresh(self) -> None:
         """Reload the members and shards from a connected member."""
@@ -318,7 +319,7 @@ class Router:
             if channel.open:
                 try:
                     status, body = await channel.request(
-                        wire.HELLO, GREETING, asyncio.get_running_loop().time() + CONNECT_SECONDS
+                        wire.HELLO, GREETING, asyncio.get_running_loop().time() + CONNECT_TIMEOUT / SECOND
                     )
                 except (ConnectionLostError, TimeoutError):
                     continue

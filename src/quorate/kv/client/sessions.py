@@ -7,6 +7,7 @@ number that still has no response.
 import asyncio
 import secrets
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.kv.client.connection import ConnectionLostError
 from quorate.kv.client.errors import LeaseExpiredError, OutcomeUnknownError, RequestRejectedError
 from quorate.kv.client.keepalive import KeepAlive
@@ -15,8 +16,8 @@ from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.commands import pack_command
 from quorate.kv.protocol.results import Result, unpack_result
 
-TTL_MS = 60_000
-_OPEN_SECONDS = 10.0
+TTL = 1 * MINUTE
+_OPEN_TIMEOUT = 10 * SECOND
 
 
 class Session:
@@ -39,14 +40,15 @@ class Session:
 
     async def _open(self) -> None:
         body = wire.TWO_U32.pack(self.group, 0) + pack_command(
-            commands.OPEN_SESSION, commands.open_session_body(TTL_MS, secrets.randbits(62) | commands.SESSION_CHOSEN)
+            commands.OPEN_SESSION,
+            commands.open_session_body(TTL // MILLISECOND, secrets.randbits(62) | commands.SESSION_CHOSEN),
         )
         began = asyncio.get_running_loop().time()
         _, response = await self._router.call(
-            "open", self.group, wire.WRITE, body, began + _OPEN_SECONDS, _OPEN_SECONDS, write=False
+            "open", self.group, wire.WRITE, body, began + _OPEN_TIMEOUT / SECOND, _OPEN_TIMEOUT / SECOND, write=False
         )
         id_ = self.id = unpack_result(response).numbers[0]
-        self._keep_alive.track(self.group, id_, TTL_MS / 1000, began, lambda: self.lost(id_))
+        self._keep_alive.track(self.group, id_, TTL / SECOND, began, lambda: self.lost(id_))
 
     def lost(self, id_: int) -> None:
         """Forget a session that the store has ended. The next command opens a new one."""

@@ -9,14 +9,15 @@ Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981
 from collections.abc import Sequence
 
 from quorate.common.awaiting import Calls, must_await
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
 from quorate.kv.client.requests import Requests
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 
-UNBOUNDED = 1e9
-"""A staleness, in seconds, that is so large that any state satisfies it."""
+UNBOUNDED = 10**9 * SECOND
+"""A staleness that is so large that any state satisfies it."""
 
 
 class AsyncTransaction:
@@ -74,7 +75,7 @@ class AsyncTransaction:
         if data in self._writes:
             raise UsageError(f"the key {key!r} was written by this transaction: it has no version before the commit")
         await self._enter(data)
-        staleness = UNBOUNDED if self.local else 0.0
+        staleness = UNBOUNDED / SECOND if self.local else 0.0
         found = await self._requests.read(
             data, self.revision, self._deadline, self._seconds, staleness=staleness, leader=True
         )
@@ -102,7 +103,7 @@ class AsyncTransaction:
         found: list[Item] = []
         at = start
         while True:
-            staleness = UNBOUNDED if self.local else 0.0
+            staleness = UNBOUNDED / SECOND if self.local else 0.0
             page = await self._requests.page(
                 at, end, self._deadline, self._seconds, revision=self.revision, staleness=staleness, leader=True
             )

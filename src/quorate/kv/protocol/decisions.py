@@ -20,6 +20,7 @@ it is under both. So a reader that tries ``d/`` and then ``f/`` cannot miss it.
 
 import json
 
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
@@ -28,7 +29,7 @@ from quorate.kv.protocol.results import Locker
 
 ROOT = commands.RESERVED.decode()
 RECORD_VERSION = 1
-GRACE_SECONDS = 2.0
+GRACE = 2 * SECOND
 """The time after its deadline for which an undecided transaction is left alone, to allow for clock skew."""
 
 

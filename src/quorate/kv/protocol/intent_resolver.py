@@ -20,6 +20,7 @@ decisions.
 from collections.abc import Generator, Sequence
 from typing import TypeVar
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import commands, decisions
 from quorate.kv.protocol.commands import CONFLICT, LOCKED
 from quorate.kv.protocol.items import StoredItem
@@ -27,9 +28,9 @@ from quorate.kv.protocol.results import Locker, Result
 
 Value = TypeVar("Value")
 
-PAUSE_SECONDS = 0.002
-PAUSE_SECONDS_MAX = 0.1
-WAIT_DIE_SECONDS = 0.1
+PAUSE = 2 * MILLISECOND
+PAUSE_MAX = 100 * MILLISECOND
+WAIT_DIE_TIMEOUT = 100 * MILLISECOND
 """The time for which a transaction waits for an older one, which is usually about to finish."""
 
 
@@ -136,7 +137,7 @@ def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bo
         if record is not None:
             return decisions.is_commit(record)
         time = yield from _clock()
-        if time <= deadline + decisions.GRACE_SECONDS:
+        if time <= deadline + decisions.GRACE / SECOND:
             return None
         revision, horizon = decisions.horizon_of((yield from _get(keys.horizon)))
         if deadline < horizon:
@@ -172,7 +173,7 @@ def execute(
         first: The result of the first attempt, if the caller has made it.
     """
     began = yield from _clock()
-    pause = PAUSE_SECONDS
+    pause = PAUSE / SECOND
     result = first
     while True:
         if result is None:
@@ -183,11 +184,11 @@ def execute(
         if left:
             waited = (yield from _clock()) - began
             young = own_intent and any(own_intent > locker.id for locker in left)
-            if waited + pause > (min(seconds, WAIT_DIE_SECONDS) if young else seconds):
+            if waited + pause > (min(seconds, WAIT_DIE_TIMEOUT / SECOND) if young else seconds):
                 result.lockers = left
                 return result
             yield Pause(pause)
-            pause = min(pause * 2, PAUSE_SECONDS_MAX)
+            pause = min(pause * 2, PAUSE_MAX / SECOND)
         else:
-            pause = PAUSE_SECONDS
+            pause = PAUSE / SECOND
         result = None

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from quorate import builds
 from quorate.common import internal_errors
 from quorate.common.address import is_host_port
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
@@ -49,7 +49,6 @@ SNAPSHOT = "snapshot"
 """The last segment of the path that exposes all data."""
 STATUS = f"{PREFIX}status"
 _CHANGE_TIMEOUT = 30 * SECOND
-_DAY_MS = 86_400_000
 
 
 class AdminApi:
@@ -139,7 +138,7 @@ class AdminApi:
     def _members(self, request: Request, group: int, sid: int) -> Response | Pending:
         host = self._host
         text = request.argument("timeout_ms") or ""
-        timeout = min(int(text), _DAY_MS) * MILLISECOND if _is_number(text) else _CHANGE_TIMEOUT
+        timeout = min(int(text) * MILLISECOND, DAY) if _is_number(text) else _CHANGE_TIMEOUT
         if request.method == "DELETE":
             return self._change(group, lambda ended: host.remove_member(group, sid, timeout, ended))
         if request.method != "PUT":

@@ -4,7 +4,7 @@ A connection's responses are buffered while a batch of events is handled, and th
 
 A client gets new responses only as fast as it reads them. While more than ``FLUSH_BYTES`` plus the network's queue is
 waiting for a client, the member handles none of its requests, sends it no watch events, and stops reading from it. A
-client is disconnected if it reads nothing for ``STALLED_SECONDS``, or leaves a request incomplete for that long. Large
+client is disconnected if it reads nothing for ``STALL_TIMEOUT``, or leaves a request incomplete for that long. Large
 values are written without a copy, so that many connections can wait for the same bytes.
 """
 
@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import Connection, Environment, Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import wire
 from quorate.net.backlog import Backlog
@@ -28,7 +28,7 @@ FLUSH_BYTES: Final = 256 << 10
 """The buffer size at which responses are written, which reveals whether the client is reading."""
 LARGE: Final = 32 << 10
 """The size from which a value is written without a copy."""
-STALLED_SECONDS: Final = 60
+STALL_TIMEOUT: Final = 1 * MINUTE
 """The time after which a client is dropped if it makes no progress. Detection may take twice as long.
 
 This applies if it reads none of its responses, adds nothing to an incomplete request, or sends no first request.
@@ -69,7 +69,7 @@ class Connections:
             self.backlog.unread(connection, 0)
 
     def _schedule_sweep(self) -> None:
-        self._sweep = self.env.call_at(self.env.now() + STALLED_SECONDS * 1000 * MILLISECOND, self._drop_late)
+        self._sweep = self.env.call_at(self.env.now() + STALL_TIMEOUT, self._drop_late)
 
     def _drop_late(self) -> None:
         """Drop the clients that have made no progress. One sweep is cheaper than a timer for each connection."""
@@ -77,12 +77,12 @@ class Connections:
         for connection, before in list(self._stalled.items()):
             waiting = connection.queued()
             if waiting == before:
-                connection.drop(f"the client has read nothing for {STALLED_SECONDS} s")
+                connection.drop(f"the client has read nothing for {STALL_TIMEOUT // SECOND} s")
             elif connection in self._stalled:
                 self._stalled[connection] = waiting
         for connection in list(self._connections):
             if connection.is_late():
-                connection.drop(f"the client has sent no complete request for {STALLED_SECONDS} s")
+                connection.drop(f"the client has sent no complete request for {STALL_TIMEOUT // SECOND} s")
         if self._connections:
             self._schedule_sweep()
 

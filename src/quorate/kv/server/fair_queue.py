@@ -12,7 +12,9 @@ Turns are advisory: versions still decide conflicts, and a new leader knows of n
 from collections import deque
 from collections.abc import Callable, Sequence
 
-TURN_NS = 100_000_000
+from quorate.common.time_units import MILLISECOND
+
+TURN_TIME = 100 * MILLISECOND
 """The maximum duration of a turn."""
 WAITING_MAX = 10_000
 
@@ -56,7 +58,7 @@ class FairQueue:
 
     def _try(self, now: int, turn: Turn) -> None:
         if not turn.deadline and all(self._of_key[key][0] is turn for key in turn.keys):
-            turn.deadline = now + TURN_NS
+            turn.deadline = now + TURN_TIME
             turn.begin()
 
     def blocking(self, owner: object, keys: Sequence[bytes]) -> Turn | None:

@@ -23,8 +23,8 @@ OUTCOME_UNKNOWN = "rpc error making call: leadership lost while committing log"
 """Consul's text for a write that may or may not be applied."""
 TIMEOUT = 10 * SECOND
 _SWEEP = 250 * MILLISECOND
-"""The interval between checks for overdue responses, in nanoseconds."""
-_CONNECT_MS = 2_000
+"""The interval between checks for overdue responses."""
+_CONNECT_TIMEOUT = 2 * SECOND
 
 ResponseCallback = Callable[[int, bytes], None]
 """Called once with a status of ``kv.protocol.wire`` and the response body.
@@ -108,7 +108,7 @@ class Forwarder:
         channel = self._channels.get(address)
         if channel is None or channel.is_closed:
             channel = self._channels[address] = _Channel(self._env, self._keys)
-            self._env.connect(*split_host_port(address), channel, _CONNECT_MS)
+            self._env.connect(*split_host_port(address), channel, _CONNECT_TIMEOUT // MILLISECOND)
         channel.request(op, body, callback, lambda: service.leader == leader)
 
     def close(self) -> None:

@@ -16,6 +16,7 @@ is rejected (fencing).
 
 from collections.abc import Iterable
 
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import ABORTED, COMMITTED, DELETE_RANGE, UNCHANGED, UNDECIDED, Parts
 from quorate.kv.protocol.results import Locker
@@ -29,7 +30,6 @@ RANGES_MAX = 1_000
 """The maximum number of locked ranges. Every write scans all of them."""
 OUTCOMES_MAX = 1 << 18
 SPACES_MAX = 1_000
-_MINUTE_MS = 60_000
 
 
 class Intent(Locker):
@@ -184,7 +184,7 @@ class Outcomes:
     def add(self, id_: bytes, kind: int, revision: int, until_ms: int) -> OutcomeRecord:
         assert kind in (COMMITTED, ABORTED)
         found = self.of[id_] = OutcomeRecord(kind, revision, until_ms)
-        self._by_minute.setdefault(until_ms // _MINUTE_MS, {})[id_] = None
+        self._by_minute.setdefault(until_ms // (MINUTE // MILLISECOND), {})[id_] = None
         return found
 
     def forgotten(self, id_: bytes, until_ms: int) -> bool:
@@ -197,7 +197,7 @@ class Outcomes:
             return -1
         self.tidied[prefix] = max(self.tidied.get(prefix, 0), before_ms)
         count = 0
-        for minute in [minute for minute in self._by_minute if (minute + 1) * _MINUTE_MS <= before_ms]:
+        for minute in [minute for minute in self._by_minute if (minute + 1) * (MINUTE // MILLISECOND) <= before_ms]:
             ids = self._by_minute[minute]
             for id_ in [id_ for id_ in ids if id_.startswith(prefix)]:
                 del ids[id_], self.of[id_]

@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.net.http.server_state import IDLE_MS
+from quorate.net.http.server_state import IDLE_TIMEOUT
 
 BODY_MAX: Final = 4 << 10
 """The default limit for a response body, in bytes. An ``Exchange`` does not wait for the rest."""
-_REUSE_MAX: Final = (IDLE_MS - 5000) * MILLISECOND
+_REUSE_MAX: Final = IDLE_TIMEOUT - 5 * SECOND
 """The longest time between two requests on one connection. A later one could cross the server's idle timeout."""
 
 ResponseCallback = Callable[[int, bytes], None]

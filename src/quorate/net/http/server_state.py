@@ -5,7 +5,7 @@ from typing import Protocol
 
 from quorate.common.environment import Environment
 from quorate.common.internal_errors import Watchdog
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.fast_parser import HeadCache
 from quorate.net.http.message import OversizeHandler, Pending, Router, error_response, http_date
@@ -15,7 +15,7 @@ from quorate.net.time_slicing import TimeSlicer
 MAX_BODY_BYTES = 1 << 20
 MAX_UNHANDLED_BYTES = 64 << 20
 """The budget of all connections together for incomplete bodies and queued requests."""
-IDLE_MS = 30_000
+IDLE_TIMEOUT = 30 * SECOND
 """The time allowed from the end of a response to the end of the next request, and for reading more of a response."""
 
 
@@ -40,7 +40,7 @@ class ServerState:
         *,
         max_body: int = MAX_BODY_BYTES,
         on_oversize: OversizeHandler | None = None,
-        idle_ms: int = IDLE_MS,
+        idle_ms: int = IDLE_TIMEOUT // MILLISECOND,
         max_connections: int = 256,
         backlog: Backlog | None = None,
     ) -> None:

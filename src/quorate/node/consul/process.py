@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Handler
+from quorate.common.time_units import SECOND
 from quorate.consul import config as configuration
 from quorate.consul.agent.agent import LocalAgent
 from quorate.consul.agent.definitions import parse_definitions
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _HOSTS_SETTING: Final = "QUORATE_HTTP_HOSTS in the agent's environment"
-_STOP_TIMEOUT_S: Final = 30.0
+_STOP_TIMEOUT: Final = 30 * SECOND
 """Longer than an attempt to leave the cluster."""
 
 
@@ -51,7 +52,7 @@ def run(config: AgentConfig) -> int:
 
     Raises UsageError or StorageError if the agent cannot start.
     """
-    return loop.run(lambda env: AgentProcess(env, config).stop, _STOP_TIMEOUT_S)
+    return loop.run(lambda env: AgentProcess(env, config).stop, _STOP_TIMEOUT / SECOND)
 
 
 class AgentProcess:

@@ -54,7 +54,7 @@ FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
 _RETIRE_AFTER: Final = 10 * SECOND
 """The time for which the store of a removed server keeps running, so that the requests that it holds time out."""
-_NO_QUORUM_AFTER_MS: Final = 15_000
+_NO_QUORUM_AFTER: Final = 15 * SECOND
 _CONSULS_DATA: Final = ("raft.db", "wal", "snapshots")
 
 
@@ -300,7 +300,7 @@ class ServerPart:
             return
         if self._autopilot is not None and self._registry is not None and not self._retiring:
             self._autopilot.step()
-            if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER_MS:
+            if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER // MILLISECOND:
                 self._warn_of_lost_quorum()
         healthy = self.healthy
         if healthy and self._store is not None and self._store.api.tokens is not None:

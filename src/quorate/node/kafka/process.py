@@ -13,7 +13,7 @@ from pathlib import Path
 
 from quorate import builds
 from quorate.common.environment import Environment, Listener
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports
@@ -34,7 +34,7 @@ from quorate.runtime.process.sd_notify import ELECTING
 
 log = logging.getLogger(__name__)
 
-_STOP_TIMEOUT_S = 80.0
+_STOP_TIMEOUT = 80 * SECOND
 """Syncing thousands of logs takes time. Service managers wait 90 seconds by default."""
 _ALLOCATOR_RETAINED_BYTES = 32 << 20
 """The freed memory to keep for reuse. A follower's fetch returns up to 10 MiB by default, in pieces that are joined."""
@@ -53,7 +53,7 @@ def run(config: ServerConfig) -> int:
 def serve(main: Callable[[AsyncioEnvironment], loop.Stopper]) -> int:
     """Run the main loop of a process that has a ``KafkaProcess``. See ``loop.run``."""
     allocator.keep_freed(_ALLOCATOR_RETAINED_BYTES)
-    return loop.run(main, _STOP_TIMEOUT_S)
+    return loop.run(main, _STOP_TIMEOUT / SECOND)
 
 
 class KafkaProcess:

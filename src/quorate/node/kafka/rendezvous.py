@@ -21,6 +21,7 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from quorate.common.address import is_host_port, is_loopback, names_this_machine, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.kafka.log.meta_properties import id_text
@@ -36,11 +37,9 @@ _APACHE_NODES = ("/cluster/id", "/controller_epoch")
 """Apache's brokers create these, and never delete them."""
 _RACES = (Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION)
 _LOST = (Code.CONNECTION_LOSS, Code.SESSION_EXPIRED, Code.SESSION_MOVED)
-_RETRY_BACKOFF_S = 0.2
-_PROBE_TIMEOUT_S = 2.0
-_WARNING_DELAY_S = 10.0
+_WARNING_DELAY = 10 * SECOND
 """A wait that lasts this long is logged as a warning. Shorter ones are normal while the containers start."""
-_HEAD_START_S = 5.0
+_HEAD_START = 5 * SECOND
 """After ZooKeeper was late, a broker that has started alone gets this time to publish its cluster."""
 
 
@@ -126,7 +125,7 @@ class Rendezvous:
                     await self._send(requests.sync("/"))
                     reached = True
                     if now() > deadline and not settings.may_start_alone:
-                        await asyncio.sleep(_HEAD_START_S)
+                        await asyncio.sleep(_HEAD_START / SECOND)
                 return await self._try_to_enter(token)
             except _RetryError as error:
                 is_due = not reached and may_start_alone and now() > deadline
@@ -372,10 +371,10 @@ class Rendezvous:
         if key and key != last:
             log.info("waiting for %s", reason)
             self._waiting = (key, now, False)
-        elif key and not warned and now - since >= _WARNING_DELAY_S:
+        elif key and not warned and now - since >= _WARNING_DELAY / SECOND:
             log.warning("still waiting for %s", reason)
             self._waiting = (key, since, True)
-        await asyncio.sleep(_RETRY_BACKOFF_S if reason else 0.01)
+        await asyncio.sleep(0.2 if reason else 0.01)
 
     def _error(self, message: str) -> QuorateError:
         return self._settings.connect.error(message)
@@ -404,7 +403,7 @@ async def _accepts(address: str) -> bool | None:
         return False
     host, port = split_host_port(address)
     try:
-        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+        async with asyncio.timeout(2.0):
             _, writer = await resolver.connect(host, lambda ip: asyncio.open_connection(ip, port))
     except TimeoutError:
         return None

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.cluster.admin_client import AdminClient, UnixHttpConnection, sockets
 from quorate.common.disk import Done, Operation
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.consensus.zab.configuration import WILDCARD
@@ -30,9 +31,9 @@ from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.protocol.constants import Code
 from quorate.zookeeper.tree.data_tree import DataTree
 
-_TIMEOUT_S: Final = 30.0
+_TIMEOUT: Final = 30 * SECOND
 """The time that a member has to respond, and to log the transactions that it has reported."""
-_PAUSE: Final = 0.05
+_PAUSE: Final = 50 * MILLISECOND
 
 
 def create(service: str, source: str, target: str) -> str:
@@ -110,7 +111,7 @@ async def _zookeeper(config: MemberConfig, folder: str) -> str:
 async def _tree(config: MemberConfig, address: str) -> DataTree:
     """Load the tree from the member's files, at least up to the zxid that the running member reports."""
     loop = asyncio.get_running_loop()
-    until = loop.time() + _TIMEOUT_S
+    until = loop.time() + _TIMEOUT / SECOND
     log_disk, data_disk = (FileDisk(folder, loop) for folder in (config.data_log_dir, config.data_dir))
     try:
         while True:
@@ -123,7 +124,7 @@ async def _tree(config: MemberConfig, address: str) -> DataTree:
                             f"{config.data_log_dir}: the log does not reach {zxid:#x}, as the member at {address} "
                             "does: expected the folder of that member"
                         )
-                    await asyncio.sleep(_PAUSE)
+                    await asyncio.sleep(_PAUSE / SECOND)
                 return tree
             except UsageError:
                 raise
@@ -131,7 +132,7 @@ async def _tree(config: MemberConfig, address: str) -> DataTree:
                 # The member may write and remove files while they are being read.
                 if loop.time() > until:
                     raise
-                await asyncio.sleep(_PAUSE)
+                await asyncio.sleep(_PAUSE / SECOND)
     finally:
         log_disk.close()
         data_disk.close()
@@ -157,7 +158,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     because it may be local. Nor is a sync, because a deposed leader may still respond to one.
     """
     try:
-        async with AsyncClient(address, credentials=credentials) as client, asyncio.timeout(_TIMEOUT_S):
+        async with AsyncClient(address, credentials=credentials) as client, asyncio.timeout(_TIMEOUT / SECOND):
             reply = await client.send(requests.multi([requests.check("/")]))
     except (NoServerError, TimeoutError):
         message = f"no member serves at {address}; the folder of one that is stopped can be copied as it is"
@@ -172,7 +173,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
 
 def _kv(source: str, folder: str) -> str:
     members = sockets(source)
-    groups = AdminClient(members, _TIMEOUT_S).groups()
+    groups = AdminClient(members, _TIMEOUT / SECOND).groups()
     size = 0
     for group in groups:
         errors = []
@@ -189,7 +190,7 @@ def _kv(source: str, folder: str) -> str:
 
 class _Member:
     def __init__(self, path: str) -> None:
-        self._connection = UnixHttpConnection(path, _TIMEOUT_S)
+        self._connection = UnixHttpConnection(path, _TIMEOUT / SECOND)
 
     def request(self, method: str, path: str) -> bytes:
         """Send a request and return the response body. Raises QuorateError, OSError or HTTPException."""

@@ -10,6 +10,7 @@ from hashlib import blake2b
 from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
@@ -32,7 +33,7 @@ from quorate.zookeeper.persistence.snapshot import FUZZY, is_fuzzy, load_unnamed
 from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.tree.data_tree import DataTree
 
-_PROBE_SECONDS: Final = 2.0
+_PROBE_TIMEOUT: Final = 2 * SECOND
 _NO_DATA: Final = frozenset((LOCK_FILE, "lost+found"))
 
 
@@ -69,7 +70,7 @@ def first_running(members: Iterable[tuple[str, int]]) -> str:
     """Return the first address that accepts a connection, as ``host:port``, or ""."""
     for host, port in members:
         with suppress(OSError):
-            socket.create_connection((host, port), _PROBE_SECONDS).close()
+            socket.create_connection((host, port), _PROBE_TIMEOUT / SECOND).close()
             return join_host_port(host, port)
     return ""
 

@@ -4,12 +4,13 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from quorate.common.environment import Environment
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 
-_IDLE_MS = 150_000
+_IDLE_TIMEOUT = 150 * SECOND
 """Longer than the 90 s of Consul's Go client, which loses a PUT if the server closes an idle connection first."""
 _CONNECTIONS_MAX = 20_000
 """Each blocking query has its own connection, and there may be 10,000 of them."""
@@ -42,7 +43,7 @@ def create_http_server(
         route if hosts is None else OriginCheck(hosts, hosts_setting, short_names=True).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
-        idle_ms=_IDLE_MS,
+        idle_ms=_IDLE_TIMEOUT // MILLISECOND,
         max_connections=_CONNECTIONS_MAX,
         backlog=backlog,
     )

@@ -54,7 +54,7 @@ from quorate.zookeeper.server.stats import ServerStats
 log = logging.getLogger(__name__)
 
 _PAUSE_SLEEP = 500 * MILLISECOND
-_FOR_EVER_MS = 1 << 40
+_FOR_EVER = (1 << 40) * MILLISECOND
 _PASSWORD = re.compile(r"^([ \t\f]*[^\s=:#!]*password[ \t\f]*[ \t\f=:])(?:.*\\\r?\n)*.*$", re.IGNORECASE | re.MULTILINE)
 """Matches a key that ends in "password" and its value, including continuation lines."""
 
@@ -235,7 +235,9 @@ class MemberProcess:
         self, env: AsyncioEnvironment, router: Router, on_oversize: OversizeHandler | None = None
     ) -> Listeners:
         idle = self._config.admin_idle_timeout
-        server = HttpServer(env, router, on_oversize=on_oversize, idle_ms=idle if idle > 0 else _FOR_EVER_MS)
+        server = HttpServer(
+            env, router, on_oversize=on_oversize, idle_ms=idle if idle > 0 else _FOR_EVER // MILLISECOND
+        )
         self._listeners.append(Listeners(env, server.accept))
         return self._listeners[-1]
 

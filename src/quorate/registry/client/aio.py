@@ -14,6 +14,7 @@ import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.http import Response, Transport, escaped, parse_addresses, require_registry
@@ -24,7 +25,7 @@ from quorate.registry.client.semaphores import Semaphore, holders
 
 log = logging.getLogger(__name__)
 
-_WAIT_SECONDS: Final = 30.0
+_WAIT: Final = 30 * SECOND
 """The wait time of a blocking query. It bounds how long a hung member goes unnoticed."""
 
 
@@ -242,7 +243,7 @@ class Client:
         if index:
             query["index"] = index
         path = f"/v1/health/service/{escaped(service)}"
-        wait = _WAIT_SECONDS if index else 0.0
+        wait = _WAIT / SECOND if index else 0.0
         return require_registry(await self._transport.request("GET", path, query, seconds=self.timeout, wait=wait))
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from quorate.common.address import is_host_port, split_host_port
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.net.http.client import ClientProtocol
 from quorate.registry.client.errors import RequestRejectedError, UnreachableError
@@ -23,13 +24,13 @@ from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
-CONNECT_SECONDS: Final = 2.0
+CONNECT_TIMEOUT: Final = 2 * SECOND
 BODY_MAX: Final = 64 << 20
 _RETRYABLE: Final = (429, 502, 503, 504)
 """The statuses with which a member, or a proxy in front of it, says that it is temporarily unavailable."""
 _LEADERLESS: Final = ("No cluster leader", "rpc error getting client", "leadership lost")
 """The error texts, Quorate's and Consul's, after which another member may succeed."""
-_PAUSE_SECONDS: Final = 0.1
+_PAUSE: Final = 100 * MILLISECOND
 _NOT_FOUND: Final = 404
 
 
@@ -172,13 +173,13 @@ class Transport:
             shown = f"{address[0]}:{address[1]}: {reason}"
             log.info("%s %s: %s", method, path, shown)
             if failed % len(self._addresses) == 0:
-                await asyncio.sleep(min(_PAUSE_SECONDS, max(deadline - loop.time(), 0)))
-            if deadline - loop.time() < _PAUSE_SECONDS:
+                await asyncio.sleep(min(_PAUSE / SECOND, max(deadline - loop.time(), 0)))
+            if deadline - loop.time() < _PAUSE / SECOND:
                 raise UnreachableError(f"no member responded within {seconds:g} s; last error: {shown}")
 
     async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Response:
         name = address[0] if self._tls else None
-        async with asyncio.timeout(CONNECT_SECONDS):
+        async with asyncio.timeout(CONNECT_TIMEOUT / SECOND):
             reader, writer = await resolver.connect(
                 address[0], lambda ip: asyncio.open_connection(ip, address[1], ssl=self._tls, server_hostname=name)
             )

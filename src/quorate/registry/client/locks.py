@@ -12,6 +12,7 @@ import os
 import socket
 from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.registry.client.errors import LockTimeoutError, RegistryError, RequestRejectedError
 from quorate.registry.client.http import Response, Transport, escaped
@@ -23,8 +24,8 @@ FLAGS: Final = 0x2DDCCBC058A50C18
 _SAFE_FRACTION: Final = 0.99
 """The fraction of the TTL that the client relies on. The rest allows for clock drift."""
 _RENEWALS_PER_TTL: Final = 3
-_WAIT_SECONDS: Final = 30.0
-_PAUSE_SECONDS: Final = 1.0
+_WAIT: Final = 30 * SECOND
+_PAUSE: Final = 1 * SECOND
 """The delay between attempts during a lock delay, which follows when a holder's session ends without a release."""
 
 
@@ -158,9 +159,9 @@ class Lock:
         """Wait until another attempt may succeed. Raises RequestRejectedError."""
         response = await self._request("GET", self._path)
         if not _held(response):
-            await asyncio.sleep(_PAUSE_SECONDS)
+            await asyncio.sleep(_PAUSE / SECOND)
         while _held(response) and not self.lost.is_set():
-            response = await self._request("GET", self._path, {"index": response.index}, wait=_WAIT_SECONDS)
+            response = await self._request("GET", self._path, {"index": response.index}, wait=_WAIT / SECOND)
             self._expect_lock(response)
 
     def _expect_lock(self, key: Response) -> None:
@@ -199,7 +200,7 @@ class Lock:
             except RegistryError as error:
                 # Only failed renewals decide that an unreachable lock is lost.
                 log.info("lock %s: %s", self.name, error)
-                await asyncio.sleep(_PAUSE_SECONDS)
+                await asyncio.sleep(_PAUSE / SECOND)
                 continue
             if not held:
                 self.lost.set()
@@ -207,7 +208,7 @@ class Lock:
     async def _holds(self, index: int) -> tuple[bool, int]:
         """Block until the key may have changed since ``index``. Return whether the lock is held, and the new index."""
         query: dict[str, object] = {"consistent": "", "index": index}
-        response = await self._request("GET", self._path, query, wait=_WAIT_SECONDS)
+        response = await self._request("GET", self._path, query, wait=_WAIT / SECOND)
         return not response.missing and response.json()[0].get("Session") == self._session, response.index
 
 

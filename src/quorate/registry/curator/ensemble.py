@@ -12,8 +12,8 @@ from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 log = logging.getLogger(__name__)
 
-SESSION_TIMEOUT_MS: Final = 6_000
-_RECONNECT_TIMEOUT: Final = 10 * SESSION_TIMEOUT_MS * MILLISECOND
+SESSION_TIMEOUT: Final = 6 * SECOND
+_RECONNECT_TIMEOUT: Final = 10 * SESSION_TIMEOUT
 
 
 class Ensemble:
@@ -39,7 +39,7 @@ class Ensemble:
     ) -> None:
         scheme, secret = ("sasl", credentials[5:]) if credentials.startswith("sasl:") else ("digest", credentials)
         known = [(scheme, secret.encode())] if secret else []
-        self.client = Client(env, servers, self._on_event, timeout_ms=SESSION_TIMEOUT_MS, credentials=known)
+        self.client = Client(env, servers, self._on_event, timeout_ms=SESSION_TIMEOUT // MILLISECOND, credentials=known)
         self.cache = TreeCache(root, self.client.send, env.call_soon, listener)
         self.current = False
         """True once the subtree has been read on the current connection. A restored ensemble may have another one."""

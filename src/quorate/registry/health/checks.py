@@ -17,8 +17,8 @@ from quorate.registry.state.records import CRITICAL, GRPC, H2PING, HTTP, PASSING
 KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
 _START_JITTER: Final = 1 * SECOND
 """The first run has a random delay of up to this time, because many checks may be registered at once."""
-_INTERVAL_MIN_MS: Final = 100
-_TIMEOUT_MS: Final = 10_000
+_INTERVAL_MIN: Final = 100 * MILLISECOND
+_TIMEOUT: Final = 10 * SECOND
 
 Secured = Callable[[Mapping[str, Any], str], Environment]
 """Returns an environment that connects over TLS.
@@ -152,7 +152,7 @@ class _Probe:
 
     def _run(self) -> None:
         env, check = self._probes.env, self.check
-        self._timer = env.call_at(env.now() + max(check.interval_ms, _INTERVAL_MIN_MS) * MILLISECOND, self._run)
+        self._timer = env.call_at(env.now() + max(check.interval_ms * MILLISECOND, _INTERVAL_MIN), self._run)
         if self._running is not None:
             return
         host = self.remote_host
@@ -177,7 +177,7 @@ class _Probe:
 
     @property
     def _timeout(self) -> int:
-        return self.check.timeout_ms or _TIMEOUT_MS
+        return self.check.timeout_ms or _TIMEOUT // MILLISECOND
 
     def _connect(self) -> None:
         """Start a TCP, gRPC or HTTP/2 ping check. Raises ValueError."""

@@ -36,6 +36,7 @@ from typing import Final
 
 from quorate.common.disk import Allocate, Done, Operation, Piece, ReadDone, Sync, Write
 from quorate.common.mypyc import mypyc_attr
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError, TooManyOpenFilesError, UnavailableError, UsageError
 from quorate.runtime.disk.aio_fsync import MAX_IN_FLIGHT, KernelSync, open_kernel_sync
 from quorate.runtime.disk.file_operations import MAX_UNJOINED_PIECES, FileOperations, failure, reason
@@ -50,7 +51,7 @@ _log = logging.getLogger(__name__)
 LOCK_FILE = "quorate.lock"
 _INLINE_BYTES: Final = 1 << 20
 """The largest read or batch, in bytes, that runs on the event loop's thread."""
-_REOPEN_SECONDS: Final = 0.02
+_REOPEN_DELAY: Final = 20 * MILLISECOND
 """The time after which a flush or removal tries again to open its file, if no descriptor was left."""
 
 
@@ -434,7 +435,9 @@ class FileDisk:
             return
         except OSError as failed:
             if failed.errno in file_limits.EXHAUSTED:
-                self._loop.call_later(_REOPEN_SECONDS, self._flush, path, done)  # No sync has been attempted yet.
+                self._loop.call_later(
+                    _REOPEN_DELAY / SECOND, self._flush, path, done
+                )  # No sync has been attempted yet.
             else:
                 self._loop.call_soon(self._flushed, path, done, failed)
             return
@@ -460,7 +463,7 @@ class FileDisk:
         def removed(error: StorageError | None) -> None:
             self._forget(path, folder)  # it may have been opened again meanwhile
             if isinstance(error, TooManyOpenFilesError):  # Removing a directory has to open it.
-                self._loop.call_later(_REOPEN_SECONDS, self.discard, path, done)
+                self._loop.call_later(_REOPEN_DELAY / SECOND, self.discard, path, done)
             else:
                 done(error)
 

@@ -26,7 +26,7 @@ from typing import Final, cast
 
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Handler
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
 from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, confirm, crash_if_due, refund
@@ -39,9 +39,9 @@ _PATH_MAX: Final = 4096
 _FRAME_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else than a frame, such as a four-letter word."""
 _OPENING_BYTES: Final = 16
-_ENDING_POLL: Final = 0.005
-_ENDING_TIMEOUT: Final = 5.0
-"""In seconds. Expiry may need a quorum, from which the test may have cut this process off."""
+_ENDING_POLL: Final = 5 * MILLISECOND
+_ENDING_TIMEOUT: Final = 5 * SECOND
+"""Expiry may need a quorum, from which the test may have cut this process off."""
 
 
 class Faults:
@@ -86,13 +86,13 @@ class Faults:
         for gate in list(self.gates):
             gate.changed()
         self._unacknowledged = zlib.crc32(message).to_bytes(4)
-        self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
+        self._acknowledge(self.loop.time() + _ENDING_TIMEOUT / SECOND)
 
     def _acknowledge(self, deadline: float) -> None:
         """Confirm the newest state once the expiries caused by advancing time have completed."""
         ending = self._environment.ending
         if ending and self.loop.time() < deadline:
-            self.loop.call_later(_ENDING_POLL, self._acknowledge, deadline)
+            self.loop.call_later(_ENDING_POLL / SECOND, self._acknowledge, deadline)
             return
         ending.clear()
         message, self._unacknowledged = self._unacknowledged, b""

@@ -17,8 +17,9 @@ from concurrent.futures import Future
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.common.address import is_address
+from quorate.common.time_units import MILLISECOND, SECOND
 
-GRACE_SECONDS: Final = 0.05
+GRACE: Final = 50 * MILLISECOND
 """The time that a connection waits for a lookup, from the lookup's start, if the name has last known addresses."""
 THREADS_MAX: Final = 1024
 """The maximum number of concurrent lookups. Further ones fail with a temporary error."""
@@ -143,7 +144,7 @@ async def _addresses(host: str) -> list[str]:
     """Return the addresses of ``host``, or its last known ones if the lookup is slow or fails. Raises OSError."""
     known = _names.known.get(host)
     lookup = _names.look_up(host)
-    grace = None if known is None else lookup.began + GRACE_SECONDS - time.monotonic()
+    grace = None if known is None else lookup.began + GRACE / SECOND - time.monotonic()
     try:
         resolved = await asyncio.wait_for(asyncio.wrap_future(lookup.result), grace)
     except TimeoutError:

@@ -15,6 +15,7 @@ from typing import Protocol, cast
 
 from quorate.common.disk import File
 from quorate.common.environment import Handler
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.sendfile import FileSender
@@ -25,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
-SHUTDOWN_SECONDS = 30.0
+SHUTDOWN_TIMEOUT = 30 * SECOND
 """After a local close, the time that the peer has to read more of the remaining data or, with TLS, to close its
 side.
 """
@@ -232,9 +233,9 @@ class Stream(asyncio.BaseProtocol):
         transport.close()
 
     def _linger(self) -> None:
-        """Abort the closing connection once the peer has read nothing for ``SHUTDOWN_SECONDS``."""
+        """Abort the closing connection once the peer has read nothing for ``SHUTDOWN_TIMEOUT``."""
         if self._timer is None:
-            self._timer = self._loop.call_later(SHUTDOWN_SECONDS, self._lingered, self.queued())
+            self._timer = self._loop.call_later(SHUTDOWN_TIMEOUT / SECOND, self._lingered, self.queued())
 
     def _lingered(self, queued: int) -> None:
         """Abort unless the queue has shrunk below ``queued``, its size when the timer started."""

@@ -11,10 +11,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from quorate.common.environment import Handler
+from quorate.common.time_units import SECOND
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.stream import Stream, describe_error
 
-HANDSHAKE_SECONDS = 10.0
+HANDSHAKE_TIMEOUT = 10 * SECOND
 """A client whose handshake takes longer is dropped."""
 _HANDSHAKE: Final = b"\x16"
 """The first byte of every TLS connection."""
@@ -89,7 +90,7 @@ class TlsStream(Stream):
 
     def _begin(self, transport: asyncio.Transport) -> None:
         if self._server is None:
-            self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self.abort)
+            self._timer = self._loop.call_later(HANDSHAKE_TIMEOUT / SECOND, self.abort)
         else:
             self._handshake(b"")
 

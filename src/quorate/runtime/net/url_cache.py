@@ -11,7 +11,6 @@ from quorate.runtime.process.worker import Worker
 
 _log = logging.getLogger(__name__)
 
-_TIMEOUT_S = 10.0
 _SIZE_MAX = 1 << 20
 _PAUSE = 10 * SECOND
 """The minimum interval between two reads, and the retry delay after a failure."""
@@ -63,7 +62,7 @@ class UrlCache:
 
 def _read(url: str) -> bytes:
     """Read the URL. Raises OSError, HTTPException or ValueError."""
-    with urlopen(url, timeout=_TIMEOUT_S) as response:
+    with urlopen(url, timeout=10.0) as response:
         data: bytes = response.read(_SIZE_MAX + 1)
     if len(data) > _SIZE_MAX:
         raise ValueError(f"more than {_SIZE_MAX} bytes")

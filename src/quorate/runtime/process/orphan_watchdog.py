@@ -9,9 +9,11 @@ import select
 import struct
 import sys
 
+from quorate.common.time_units import MILLISECOND, SECOND
+
 RECORD = struct.Struct("ii")
 """A child's PID and the signal that it gets."""
-_POLL_SECONDS = 0.5
+_POLL_INTERVAL = 500 * MILLISECOND
 """A child that has ended is forgotten within this time, long before the system reuses its PID."""
 
 
@@ -30,7 +32,7 @@ def main(parent: int) -> None:
     while True:
         # The pipe stays open if a forked copy of the parent has it.
         orphaned = os.getppid() != parent
-        if select.select([0], [], [], 0 if orphaned else _POLL_SECONDS)[0]:
+        if select.select([0], [], [], 0 if orphaned else _POLL_INTERVAL / SECOND)[0]:
             records = os.read(0, RECORD.size * 512)
             if not records:
                 break

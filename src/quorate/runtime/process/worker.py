@@ -17,11 +17,12 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.runtime.process import syscalls
 
-_WATCH_S = 0.001
-_SHORT_INTERVAL_S = 1e-6
-_LONG_INTERVAL_S = sys.getswitchinterval()
+_WATCH_INTERVAL = 1 * MILLISECOND
+_SHORT_INTERVAL = 1 * MICROSECOND
+_LONG_INTERVAL = round(sys.getswitchinterval() * SECOND)
 Value = TypeVar("Value")
 
 
@@ -49,7 +50,7 @@ class Worker:
         self._queue.put((work, done))
         if self._watched < 0:
             self._watched = self._completed
-            self._loop.call_later(_WATCH_S, self._watch)
+            self._loop.call_later(_WATCH_INTERVAL / SECOND, self._watch)
 
     def close(self) -> None:
         """Wait for all jobs, and stop the thread."""
@@ -65,7 +66,7 @@ class Worker:
             return
         _set_short_interval(self, self._watched == self._completed)
         self._watched = self._completed
-        self._loop.call_later(_WATCH_S, self._watch)
+        self._loop.call_later(_WATCH_INTERVAL / SECOND, self._watch)
 
     def _work(self) -> None:
         syscalls.remove_timer_slack()
@@ -87,4 +88,4 @@ def _set_short_interval(worker: Worker, enabled: bool) -> None:
     """Keep the switch interval short while any worker needs that."""
     if enabled != (id(worker) in _short_interval_workers):
         (_short_interval_workers.add if enabled else _short_interval_workers.discard)(id(worker))
-        sys.setswitchinterval(_SHORT_INTERVAL_S if _short_interval_workers else _LONG_INTERVAL_S)
+        sys.setswitchinterval(_SHORT_INTERVAL / SECOND if _short_interval_workers else _LONG_INTERVAL / SECOND)

@@ -107,7 +107,6 @@ def format_address(host: str, port: int) -> str:
 def client_line(client: Client) -> str:
     """Return a client's line for CLIENT LIST. The fields for Redis's internal buffer parts are 0."""
     now = client.server.env.now()
-    second = 1 * SECOND
     subscribed = bool(client.channels or client.patterns)
     tracking = client.tracking
     flags = "P" * subscribed
@@ -120,8 +119,8 @@ def client_line(client: Client) -> str:
         "laddr": format_address(*client.local),
         "fd": -1,
         "name": client.name.decode("utf-8", "surrogateescape"),
-        "age": (now - client.connected_at) // second,
-        "idle": (now - client.last_request_at) // second,
+        "age": (now - client.connected_at) // SECOND,
+        "idle": (now - client.last_request_at) // SECOND,
         "flags": flags or "N",
         "db": 0,
         "sub": len(client.channels),

@@ -7,11 +7,12 @@ hold non-UTF-8 bytes as surrogates, and ``encode("utf-8", "surrogateescape")`` r
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.sentinel.config.agreement_state import AgreementState
 
 PORT = 26379
-DOWN_AFTER_MS = 30_000
-FAILOVER_TIMEOUT_MS = 180_000
+DOWN_AFTER = 30 * SECOND
+FAILOVER_TIMEOUT = 3 * MINUTE
 PARALLEL_SYNCS = 1
 STRICT_USER = "quorate-sentinel"
 """The auth-user of a strict master. A new leader closes this user's connections, so all sentinels must share it."""
@@ -42,8 +43,8 @@ class MasterConfig:
     port: int
     quorum: int
 
-    down_after_ms: int = DOWN_AFTER_MS
-    failover_timeout_ms: int = FAILOVER_TIMEOUT_MS
+    down_after_ms: int = DOWN_AFTER // MILLISECOND
+    failover_timeout_ms: int = FAILOVER_TIMEOUT // MILLISECOND
     parallel_syncs: int = PARALLEL_SYNCS
     auth_user: str | None = None
     auth_pass: str | None = None

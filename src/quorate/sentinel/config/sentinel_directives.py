@@ -10,12 +10,13 @@ from typing import Any, NamedTuple
 
 from quorate.common.address import is_address
 from quorate.common.settings import did_you_mean
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.agreement_state import AgreementState
 from quorate.sentinel.config.directives import number, parse_bool, port
 from quorate.sentinel.config.identifiers import ID_LENGTH, canonical_ip, is_host, is_run_id
 from quorate.sentinel.config.model import (
-    DOWN_AFTER_MS,
-    FAILOVER_TIMEOUT_MS,
+    DOWN_AFTER,
+    FAILOVER_TIMEOUT,
     PARALLEL_SYNCS,
     Address,
     KnownSentinel,
@@ -249,8 +250,8 @@ def master_directives(master: MasterConfig) -> Iterator[SentinelDirective]:
         return SentinelDirective(name, master.name, (master.name, *map(_text, values)))
 
     yield many("monitor", master.host, master.port, master.quorum)
-    yield one("down-after-milliseconds", master.down_after_ms, DOWN_AFTER_MS)
-    yield one("failover-timeout", master.failover_timeout_ms, FAILOVER_TIMEOUT_MS)
+    yield one("down-after-milliseconds", master.down_after_ms, DOWN_AFTER // MILLISECOND)
+    yield one("failover-timeout", master.failover_timeout_ms, FAILOVER_TIMEOUT // MILLISECOND)
     yield one("parallel-syncs", master.parallel_syncs, PARALLEL_SYNCS)
     for name, value in (
         ("notification-script", master.notification_script),

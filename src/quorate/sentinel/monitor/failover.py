@@ -50,14 +50,14 @@ from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
-INFO_REFRESH_TIMEOUT = 200
-"""The milliseconds that replicas have to report their offsets before one is selected."""
+INFO_REFRESH_TIMEOUT = 200 * MILLISECOND
+"""The time that replicas have to report their offsets before one is selected."""
 POLL_MIN, POLL_MAX = 10, 1000
 """The range of the INFO interval while a change is expected, in milliseconds."""
 ANNOUNCE_WITHIN = 50 * MILLISECOND
 MANUAL_PROMOTION_TIMEOUT = 8 * SECOND
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
-RETRY_FIRST_MS = 1000
+RETRY_FIRST = 1 * SECOND
 FIRST_ATTEMPT_WINDOW = 2 * SECOND
 """The time after ODOWN in which Redis Sentinel makes its first selection."""
 
@@ -118,7 +118,7 @@ class Failover:
                 self._state.cancel_step()
                 then()
 
-        self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT * MILLISECOND, then)
+        self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT, then)
         timer = self._state.timer
         waiting = 1  # The extra count prevents completion before all requests are sent.
         master = self._master
@@ -484,6 +484,8 @@ class Failover:
         self._switchover.cancel()
         self._state.clear()
         if retry_ms is None:
-            retry_ms = min(RETRY_FIRST_MS << min(master.attempts, 20), 2 * master.config.failover_timeout_ms)
+            retry_ms = min(
+                RETRY_FIRST // MILLISECOND << min(master.attempts, 20), 2 * master.config.failover_timeout_ms
+            )
             master.attempts += 1
         master.retry_at = self._env.now() + retry_ms * MILLISECOND

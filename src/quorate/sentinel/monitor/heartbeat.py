@@ -12,7 +12,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.failure_detector import SdownDetector, SdownListener
 from quorate.sentinel.monitor.instances import (
@@ -32,8 +32,8 @@ from quorate.sentinel.protocol.resp import Value
 
 RECONNECT_DELAY_MIN = 20 * MILLISECOND
 PING_PERIOD_MIN = 25 * MILLISECOND
-INFO_PERIOD_FAST = 1000
-"""The INFO period, in milliseconds, of a replica that has lost its master or whose master is failing."""
+INFO_PERIOD_FAST = 1 * SECOND
+"""The INFO period of a replica that has lost its master or whose master is failing."""
 TIMER_LAG_MAX = 10 * MILLISECOND
 """The lag beyond which a timer may have been delayed together with the replies that it checks for."""
 BATCH_LINKS = 16
@@ -249,7 +249,7 @@ class Heartbeat:
         if isinstance(instance, RedisReplica) and (
             instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
         ):
-            return min(period, INFO_PERIOD_FAST)
+            return min(period, INFO_PERIOD_FAST // MILLISECOND)
         return period
 
     def _ping(self, link: InstanceLink, now: int) -> None:
@@ -295,7 +295,7 @@ class Heartbeat:
                 # After a switch, the link belongs to another record of the same server.
                 self._listener.info(link.users[0], reply, info_sent_at)
             elif isinstance(reply, str) and reply.startswith("BUSY"):
-                self.request_info_in(instance, INFO_PERIOD_FAST)
+                self.request_info_in(instance, INFO_PERIOD_FAST // MILLISECOND)
             if done is not None:
                 done(received)
 

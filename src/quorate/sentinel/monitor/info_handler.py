@@ -47,16 +47,16 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
 
-LOADING_INFO_PERIOD = 200
-"""The INFO period of a server that is still loading its data, in milliseconds."""
+LOADING_INFO_PERIOD = 200 * MILLISECOND
+"""The INFO period of a server that is still loading its data."""
 SWITCH_WINDOW = 1 * SECOND
 """A server that connects later than this after a switch did not take part in it."""
 FENCE_DURATION_MAX = 3 * SECOND
 """The time within which a leader that has detached a server has finished or aborted."""
 CONVERT_AFTER = 4
 """The publish-periods for which a replica may report the master role before it is converted."""
-CONVERT_RETRY_FIRST = 100
-"""The milliseconds before a rejected demotion is repeated. They double each time, up to the info-period."""
+CONVERT_RETRY_FIRST = 100 * MILLISECOND
+"""The delay before a rejected demotion is repeated. It doubles each time, up to the info-period."""
 
 
 class InfoHandler:
@@ -96,10 +96,12 @@ class InfoHandler:
             if info.link_down:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
                 syncing = not has_synced(instance) and not instance.master.flags & S_DOWN
-                self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD if syncing else INFO_PERIOD_FAST)
+                self._heartbeat.request_info_in(
+                    instance, LOADING_INFO_PERIOD // MILLISECOND if syncing else INFO_PERIOD_FAST // MILLISECOND
+                )
             if instance.stranger:
                 # If the operator attaches it, only an INFO from before the master's failure can show that.
-                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
+                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST // MILLISECOND)
             elif instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._track_replicas(instance.master, info)
@@ -113,7 +115,9 @@ class InfoHandler:
         if not self._tilt.beat():
             return
         if info.loading:
-            self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
+            self._heartbeat.request_info_in(
+                instance, LOADING_INFO_PERIOD // MILLISECOND
+            )  # A loading server rejects SLAVEOF.
         elif isinstance(instance, RedisReplica) and not instance.stranger:
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
@@ -192,7 +196,9 @@ class InfoHandler:
             if error is LOST:
                 return
             if error is not None:
-                delay = min(CONVERT_RETRY_FIRST << min(replica.rejections, 20), self._parameters.info_period)
+                delay = min(
+                    CONVERT_RETRY_FIRST // MILLISECOND << min(replica.rejections, 20), self._parameters.info_period
+                )
                 replica.rejections += 1
                 replica.convert_at = self._env.now() + delay * MILLISECOND
                 return
@@ -235,7 +241,7 @@ class InfoHandler:
 
     def _may_repair(self, replica: RedisReplica, now: int) -> bool:
         """Return whether a server with a wrong role or master may be repaired. It is polled often until it is."""
-        self._heartbeat.request_info_in(replica, INFO_PERIOD_FAST)
+        self._heartbeat.request_info_in(replica, INFO_PERIOD_FAST // MILLISECOND)
         return self._master_looks_sane(replica.master, now) and self._guard.may_reconfigure(replica)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:

@@ -18,7 +18,7 @@ failover is in progress, and wait.
 from typing import Protocol
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Master, Sentinel
 from quorate.sentinel.monitor.resolver import Endpoint
@@ -26,11 +26,11 @@ from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.resp import Value
 
-QUERY_INTERVAL_MIN = 10
-"""The delay before the second round of queries, in milliseconds. It doubles with each round."""
-QUERY_INTERVAL_EAGER = 100
-"""The longest interval, in milliseconds, while a failover may start at any moment."""
-EAGER_FOR = 10_000
+QUERY_INTERVAL_MIN = 10 * MILLISECOND
+"""The delay before the second round of queries. It doubles with each round."""
+QUERY_INTERVAL_EAGER = 100 * MILLISECOND
+"""The longest interval while a failover may start at any moment."""
+EAGER_FOR = 10 * SECOND
 REPLY_VALIDITY = 5
 """The number of ask-periods after which a reply expires."""
 
@@ -64,7 +64,7 @@ class OdownDetector:
 
     def start_querying(self) -> None:
         """Start the queries. The master has just entered SDOWN."""
-        self._interval_ms = QUERY_INTERVAL_MIN
+        self._interval_ms = QUERY_INTERVAL_MIN // MILLISECOND
         self.query()
 
     def update(self) -> None:
@@ -106,10 +106,10 @@ class OdownDetector:
                 if master.failover_state != WAIT_START or sentinel.replied_epoch != master.failover_epoch:
                     sentinel.leader = ""  # In our own election, this would look like an abstention.
             self._query_one(sentinel)
-        eager = now - master.s_down_at < EAGER_FOR * MILLISECOND
+        eager = now - master.s_down_at < EAGER_FOR
         # Limit the total query rate when a thousand masters are down at once.
-        longest = max(QUERY_INTERVAL_EAGER, len(self._masters)) if eager else parameters.ask_period
-        interval = min(max(self._interval_ms, QUERY_INTERVAL_MIN), longest, parameters.ask_period)
+        longest = max(QUERY_INTERVAL_EAGER // MILLISECOND, len(self._masters)) if eager else parameters.ask_period
+        interval = min(max(self._interval_ms, QUERY_INTERVAL_MIN // MILLISECOND), longest, parameters.ask_period)
         self._interval_ms = min(interval * 2, parameters.ask_period)
         self._timer = env.call_at(now + interval * MILLISECOND, self._on_timer)
 

@@ -49,9 +49,9 @@ log = getLogger(__name__)
 PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
 """The ways of handing over, as the log describes them."""
-PAUSE_MAX_MS = 5000
+PAUSE_MAX = 5 * SECOND
 """The longest wait of writes for a lagging replica. Half of down-after-milliseconds applies if that is shorter."""
-REPLY_TIMEOUT_MS = 2000
+REPLY_TIMEOUT = 2 * SECOND
 """The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
 RECONNECT_TIMEOUT = 200 * MILLISECOND
 """The longest wait for a connection that closed during the handover."""
@@ -165,8 +165,8 @@ class Switchover:
 
     def _pause_limit_ms(self) -> int:
         master = self._master
-        pause_ms = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT_MS)
-        return min(PAUSE_MAX_MS, pause_ms, master.config.failover_timeout_ms)
+        pause_ms = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT // MILLISECOND)
+        return min(PAUSE_MAX // MILLISECOND, pause_ms, master.config.failover_timeout_ms)
 
     def _deadline(self) -> int:
         return self._master.failover_state_changed_at + self._pause_limit_ms() * MILLISECOND
@@ -176,7 +176,7 @@ class Switchover:
         state, env = self._state, self._env
         name = "it" if server is self._master else server.address
         late = "it does not respond" if server is self._master else f"{name} lags too far behind"
-        due = min(self._deadline(), env.now() + REPLY_TIMEOUT_MS * MILLISECOND)
+        due = min(self._deadline(), env.now() + REPLY_TIMEOUT)
         state.step_at(max(due, env.now()), lambda: self.give_up(late))
         timer = state.timer
 

@@ -10,16 +10,17 @@ An orphan (``protocol.terms``) may have been decided in another log. The operato
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.protocol.commit import DECISION_SECONDS, EnlistedBranch, decide, finish_once
+from quorate.transactions.protocol.commit import DECISION_TIMEOUT, EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.incarnations import may_have_forgotten, why_doubtful
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
-from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
+from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT, ROUNDS
 from quorate.transactions.protocol.terms import OrphanCheck
 
 if TYPE_CHECKING:
@@ -140,7 +141,9 @@ class Operator:
         status = TransactionReport(gtid, record, (yield from now()))
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
-        results = yield from gather([self._branch_status(name, gtid, record, locks) for name in names], REQUEST_SECONDS)
+        results = yield from gather(
+            [self._branch_status(name, gtid, record, locks) for name in names], REQUEST_TIMEOUT / SECOND
+        )
         for name, result in zip(names, results, strict=True):
             if not isinstance(result, Failed):
                 if result.value is not None:
@@ -225,7 +228,7 @@ class Operator:
                 self.log,
                 DecisionRecord(gtid, Decision.ABORT, found, time, self.by, reason),
                 None,
-                time + DECISION_SECONDS,
+                time + DECISION_TIMEOUT / SECOND,
             )
         if record.decision is not Decision.ABORT:
             raise UsageError(f"transaction {gtid} is decided: it was committed by {record.by}, and a decision is final")
@@ -269,7 +272,7 @@ class Operator:
                 ) is Outcome.COMMITTED:
                     found.append(branch)
             record = DecisionRecord(gtid, decision, found, status.time, self.by, reason)
-            stored = yield from decide(self.log, record, None, (yield from now()) + DECISION_SECONDS)
+            stored = yield from decide(self.log, record, None, (yield from now()) + DECISION_TIMEOUT / SECOND)
             if stored.reason == TOO_LATE:
                 # The log takes no record below its horizon. Recovery leaves the branches alone, so none is needed.
                 return (yield from self._complete(record))
@@ -297,7 +300,7 @@ class Operator:
             *self.participants,
             *[b.participant for b in record.branches if b.participant not in self.participants],
         ]
-        results = yield from gather([self._end(name, record) for name in names], REQUEST_SECONDS)
+        results = yield from gather([self._end(name, record) for name in names], REQUEST_TIMEOUT / SECOND)
         for name, result in zip(names, results, strict=True):
             if isinstance(result, Failed):
                 report.waiting[name] = str(result.error) or type(result.error).__name__

@@ -6,8 +6,9 @@ it was listed.
 
 from collections.abc import Mapping
 
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, all_records
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
@@ -15,7 +16,7 @@ from quorate.transactions.protocol.participant import Listed, Participant, Prepa
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.terms import knows
 
-REQUEST_SECONDS = 15.0
+REQUEST_TIMEOUT = 15 * SECOND
 """The time limit for one participant's list."""
 
 
@@ -37,7 +38,7 @@ class TransactionStatus:
         return bool(self.prepared) or record is None or not record.done or record.waits_for_operator
 
     def overdue(self, time: float) -> bool:
-        return time > self.gtid.deadline + GRACE_SECONDS
+        return time > self.gtid.deadline + GRACE / SECOND
 
     def state(self, time: float) -> str:
         """Return a short description of the state."""
@@ -92,7 +93,7 @@ def survey(
     """List the transactions. Settled ones without a prepared branch are included only with ``settled``."""
     lists = yield from gather(
         [invoke(f"{name}: recover", participant, participant.recover) for name, participant in participants.items()],
-        REQUEST_SECONDS,
+        REQUEST_TIMEOUT / SECOND,
     )
     found = Survey((yield from now()))
     statuses: dict[Gtid, TransactionStatus] = {}

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from unittest import SkipTest
 
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.transactions import gtid as gtids
 from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.errors import UnknownBranchError
@@ -22,8 +23,7 @@ from quorate.transactions.protocol.records import Decision
 
 NAME = "tested"
 SPACE = "conformance"
-TIMEOUT = 60.0
-_POLL_SECONDS = 0.02
+TIMEOUT = 1 * MINUTE
 
 
 class BrokenRuleError(AssertionError):
@@ -73,7 +73,7 @@ class Check:
     def participant(self, name: str = NAME) -> "ParticipantProbe":
         return ParticipantProbe(self, self.do("participant", name))
 
-    def branch(self, name: str = NAME, space: str = SPACE, timeout: float = TIMEOUT) -> Branch:
+    def branch(self, name: str = NAME, space: str = SPACE, timeout: float = TIMEOUT / SECOND) -> Branch:
         return Branch(gtids.new(space, time.time(), timeout, secrets.randbits(gtids.RANDOM_BITS)), name)
 
     def seen(self, key: str) -> int:
@@ -95,7 +95,7 @@ class Check:
         while not holds():
             if time.monotonic() > until:
                 raise CheckFailedError(f"{found} (within {self.harness.timeout:g} s)")
-            time.sleep(_POLL_SECONDS)
+            time.sleep(0.02)
 
     def gather(self, flows: Sequence[Flow[Any]]) -> list[Any]:
         found: list[Any] = []

@@ -6,6 +6,7 @@ A function's name is the name of its test, and its docstring is the reason that 
 import time
 from collections.abc import Callable
 
+from quorate.common.time_units import SECOND
 from quorate.transactions.conformance.checks import (
     NAME,
     SPACE,
@@ -345,7 +346,7 @@ def a_prepared_branch_ends_only_by_commit_or_rollback(check: Check) -> None:
     other = check.participant()
     other.call("fence", branch)
     if other.has("tidy"):
-        other.call("tidy", time.time() + TIMEOUT, SPACE)
+        other.call("tidy", time.time() + TIMEOUT / SECOND, SPACE)
     check.expect(other.listed(branch) is not None, "it is no longer listed as prepared after let_go, fence and tidy")
     found = other.outcome(branch)
     check.expect(found is Outcome.PREPARED, f"its outcome is {found}, expected {Outcome.PREPARED}")
@@ -621,7 +622,7 @@ def tidy_keeps_outcomes_that_are_still_needed(check: Check) -> None:
     check.expect(found is Outcome.COMMITTED, f"after tidy its outcome is {found}, although it has not expired")
     found = probe.outcome(others)
     check.expect(found is Outcome.COMMITTED, f"after tidy the outcome of another space's branch is {found}")
-    probe.call("tidy", time.time() + 2 * TIMEOUT, SPACE)
+    probe.call("tidy", time.time() + 2 * TIMEOUT / SECOND, SPACE)
     check.expect_seen("tidy", 1, "tidied")
     check.expect_seen("tidy-elsewhere", 1, "tidied")
 

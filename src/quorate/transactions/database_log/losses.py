@@ -13,14 +13,15 @@ import logging
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
-from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, REQUEST_SECONDS, DatabaseLog
+from quorate.common.time_units import SECOND
+from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, REQUEST_TIMEOUT, DatabaseLog
 from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Listed, Outcome, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
-from quorate.transactions.protocol.recovery import REQUEST_SECONDS as SWEEP_REQUEST_SECONDS
+from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT as SWEEP_REQUEST_TIMEOUT
 
 log = logging.getLogger("quorate.transactions")
 
@@ -97,7 +98,7 @@ class LossCheck:
         if not missing:
             return []
         # This completes the commits that MariaDB lists as prepared after a crash.
-        yield from with_timeout(SWEEP_REQUEST_SECONDS, self._log.last_resource.recover())
+        yield from with_timeout(SWEEP_REQUEST_TIMEOUT / SECOND, self._log.last_resource.recover())
         missing = yield from self._log.not_committed(missing)
         # The horizon is read afterwards, so that it covers every record that was deleted.
         horizon = yield from self._log.horizon()
@@ -128,7 +129,7 @@ class LossCheck:
 
         Return the error of each participant that has prevented this. The caller must then delete no decisions.
         """
-        incarnation = yield from with_timeout(REQUEST_SECONDS, self._log.last_resource.incarnation())
+        incarnation = yield from with_timeout(REQUEST_TIMEOUT / SECOND, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
         time = yield from now()
         server = _Server(time) if register is None else _Server(**json.loads(register.value))
@@ -139,7 +140,9 @@ class LossCheck:
         if before == incarnation and others.keys() <= set(server.compared):
             return {}
         since = max(server.created, (yield from self._log.horizon()))
-        results = yield from gather([self._evidence(one, since) for one in others.values()], SWEEP_REQUEST_SECONDS)
+        results = yield from gather(
+            [self._evidence(one, since) for one in others.values()], SWEEP_REQUEST_TIMEOUT / SECOND
+        )
         named = dict(zip(others, results, strict=True))
         if failed := {name: describe([one.error]) for name, one in named.items() if isinstance(one, Failed)}:
             return failed

@@ -11,9 +11,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.transactions.drivers.session import Session, StatementResult
-from quorate.transactions.participants.database import LOCK_SECONDS, DatabaseParticipant
+from quorate.transactions.participants.database import LOCK_TIMEOUT, DatabaseParticipant
 from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_FUNCTION, PostgresParticipant
 from quorate.transactions.participants.postgres_witnesses import CREATE_SCHEMA, GRANT_SCHEMA, SCHEMA, SCHEMA_LOCK
 from quorate.transactions.participants.xa import XaParticipant
@@ -202,7 +203,7 @@ class XaDialect(Dialect):
         return self._database.execute_on_source(
             session,
             what,
-            f"SET SESSION innodb_lock_wait_timeout = {LOCK_SECONDS}",
+            f"SET SESSION innodb_lock_wait_timeout = {LOCK_TIMEOUT // SECOND}",
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
             *statements,
         )

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.common.address import join_host_port
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.client_rules import BrokerVersions, broker_versions, choose_version
 from quorate.kafka.network.sasl_client import ClientExchange, authenticate
@@ -26,11 +26,11 @@ from quorate.transactions.drivers.session import BROKEN, IDLE, OPEN
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.protocol.flow import call
 
-CONNECT_SECONDS: Final = 10.0
+CONNECT_TIMEOUT: Final = 10 * SECOND
 """The time limit for each step of opening a connection (Kafka's ``socket.connection.setup.timeout.ms``)."""
-SEND_SECONDS: Final = 30.0
+SEND_TIMEOUT: Final = 30 * SECOND
 """The time limit for sending a large request (Kafka's ``request.timeout.ms``)."""
-IDLE_SECONDS: Final = 180.0
+IDLE_TIMEOUT: Final = 3 * MINUTE
 """An idle connection is not used after this time. Some load balancers drop it silently after four minutes."""
 RESPONSE_BYTES_MAX: Final = 64 << 20
 _SETUP_BYTES_MAX: Final = 1 << 20
@@ -109,7 +109,7 @@ class KafkaConnection:
 
     def _exchange(self, api: Api, version: int, message: Message) -> Message:
         self._socket.sendall(self._encode(api, version, message))
-        deadline = time.monotonic() + CONNECT_SECONDS
+        deadline = time.monotonic() + CONNECT_TIMEOUT / SECOND
         data = self._socket.recv(_READ_BYTES)
         if data.startswith(_TLS_ALERT):
             raise ConfigurationError(
@@ -159,7 +159,7 @@ class KafkaConnection:
     def _send_rest(self, rest: memoryview, request: "_Request") -> "_Request":
         with self._sending:
             try:
-                self._socket.settimeout(SEND_SECONDS)
+                self._socket.settimeout(SEND_TIMEOUT / SECOND)
                 self._socket.sendall(rest)
                 self._socket.setblocking(False)
             except OSError as error:
@@ -212,7 +212,7 @@ class KafkaConnection:
         """Return IDLE if the connection can take a request, OPEN while it has one, and otherwise BROKEN."""
         if self._state != IDLE:
             return self._state
-        if time.monotonic() > min(self._session_ends, self._last_used + IDLE_SECONDS):
+        if time.monotonic() > min(self._session_ends, self._last_used + IDLE_TIMEOUT / SECOND):
             return BROKEN
         try:
             # A broker sends nothing by itself, so data is as bad as the end of the stream.
@@ -273,7 +273,7 @@ def connect(
     """
     label = f"{name}: {join_host_port(*address)}"
     try:
-        connection = KafkaConnection(label, socket.create_connection(address, CONNECT_SECONDS), client_id)
+        connection = KafkaConnection(label, socket.create_connection(address, CONNECT_TIMEOUT / SECOND), client_id)
     except (OSError, UnicodeError) as error:
         raise ConnectionBrokenError(f"{label}: Kafka is unreachable: {_describe(error)}") from error
     try:

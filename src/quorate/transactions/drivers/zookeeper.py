@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 from urllib.parse import unquote, urlsplit
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.runtime.loop_thread import LoopThread
 from quorate.runtime.process import fork
@@ -16,7 +17,7 @@ from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry
 
 SCHEME = "zookeeper://"
 _PORT = 2181
-_CLOSE_SECONDS = 1.0
+_CLOSE_TIMEOUT = 1 * SECOND
 
 
 class OwnConnection:
@@ -54,7 +55,7 @@ class OwnConnection:
         self._client = self._new_client()
 
     def close(self) -> None:
-        self._thread.close(partial(self._client.close, _CLOSE_SECONDS))
+        self._thread.close(partial(self._client.close, _CLOSE_TIMEOUT / SECOND))
 
     def request(self, batch_requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         replies: Future[list[Reply]] = Future()

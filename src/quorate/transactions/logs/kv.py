@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, ParamSpec, cast
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import ConflictError, LockedError
@@ -27,7 +28,7 @@ from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 Arguments = ParamSpec("Arguments")
 
 _CHUNK = 250
-_TIMEOUT_SECONDS_MIN = 0.05
+_TIMEOUT_MIN = 50 * MILLISECOND
 
 
 class KvWrites:
@@ -99,7 +100,7 @@ class KvLog:
                 conditions += attached_writes.conditions
                 writes += attached_writes.writes
                 left = record.gtid.deadline - (yield from now())
-                named = {"timeout": max(left, _TIMEOUT_SECONDS_MIN), "transaction": record.gtid.text}
+                named = {"timeout": max(left, _TIMEOUT_MIN / SECOND), "transaction": record.gtid.text}
             try:
                 yield from self._call("commit", self._store.commit, conditions, writes, **named)
                 return record

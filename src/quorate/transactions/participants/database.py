@@ -7,6 +7,7 @@ from abc import abstractmethod
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
+from quorate.common.time_units import SECOND
 from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, BranchOptions, Session, StatementResult
@@ -16,7 +17,7 @@ from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.participant import Branch, Participant
 
 AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
-LOCK_SECONDS = 2
+LOCK_TIMEOUT = 2 * SECOND
 """The time for which a statement on Quorate's own tables waits for a lock."""
 OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
 

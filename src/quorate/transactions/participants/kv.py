@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.coordinator import AsyncCoordinatorClient
@@ -32,9 +33,9 @@ from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
 STORE = "quorate-kv"
 """The participant name of the store that holds the decision log."""
-REQUEST_SECONDS = 5.0
-_TIMEOUT_SECONDS_MIN = 0.05
-_TIDY_SECONDS = 60.0
+REQUEST_TIMEOUT = 5 * SECOND
+_TIMEOUT_MIN = 50 * MILLISECOND
+_TIDY_INTERVAL = 1 * MINUTE
 """The store deletes outcomes in steps of one minute."""
 _OUTCOMES = {
     commands.UNDECIDED: Outcome.UNKNOWN,
@@ -130,8 +131,8 @@ class Kv(Participant):
     def _call(
         self, point: str, method: Callable[Arguments, Any], *arguments: Arguments.args, **named: Arguments.kwargs
     ) -> Flow[Any]:
-        """Call a method of the client, by default with a timeout of ``REQUEST_SECONDS``."""
-        named.setdefault("timeout", REQUEST_SECONDS)
+        """Call a method of the client, by default with a timeout of ``REQUEST_TIMEOUT``."""
+        named.setdefault("timeout", REQUEST_TIMEOUT / SECOND)
         function = partial(method, *arguments, **named)
         return call(f"{self.name}: {point}", function, blocks=isinstance(self.client, Client))
 
@@ -246,7 +247,7 @@ class Kv(Participant):
     ) -> Flow[None]:
         gtid = branch.gtid
         decision = "" if self._decisions is None else self._decisions.key(gtid)
-        left = max(gtid.deadline - (yield from now()), _TIMEOUT_SECONDS_MIN)
+        left = max(gtid.deadline - (yield from now()), _TIMEOUT_MIN / SECOND)
         arguments = (group, self._id(branch), decision, gtid.deadline, conditions, writes)
         try:
             yield from self._call("prepare", self._store.prepare, *arguments, at_once=at_once, timeout=left)
@@ -336,7 +337,7 @@ class Kv(Participant):
             before: Outcomes of transactions with an earlier deadline are deleted. In seconds since the Unix epoch.
             space: Only transactions of this space are affected.
         """
-        if before < self._tidied + _TIDY_SECONDS:
+        if before < self._tidied + _TIDY_INTERVAL / SECOND:
             return
         groups = yield from self._call("shards", self._store.groups)
         prefix = f"q.{space}."

@@ -17,6 +17,7 @@ only recovery's sessions, which set their own mode, may use them.
 
 from collections.abc import Mapping, Sequence
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.gtid import Gtid
@@ -37,9 +38,9 @@ from quorate.transactions.protocol.participant import Blocking, Branch, Prepared
 
 OLDEST = (10, 5, 2)
 _NOT_ALLOWED = "1227"
-_INNODB_SECONDS = 0.15
+_INNODB_DELAY = 150 * MILLISECOND
 """InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
-_RELEASE_SECONDS = 0.1
+_RELEASE_DELAY = 100 * MILLISECOND
 """The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds."""
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
@@ -115,8 +116,8 @@ class MariaDBParticipant(XaParticipant):
 
     def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
         waited = max(0.0, (yield from now()) - self._listed_at) if branch.gtid in self._ownerless else 0.0
-        if waited < _RELEASE_SECONDS:
-            yield from sleep(_RELEASE_SECONDS - waited)
+        if waited < _RELEASE_DELAY / SECOND:
+            yield from sleep(_RELEASE_DELAY / SECOND - waited)
         yield from super()._end_elsewhere(branch, verb)
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
@@ -213,7 +214,7 @@ class MariaDBParticipant(XaParticipant):
             let_go = sum(1 for prepared in listed if not prepared.live)
             after: set[str] = set()
             if len(before) > let_go:
-                yield from sleep(_INNODB_SECONDS)
+                yield from sleep(_INNODB_DELAY / SECOND)
                 after = yield from self._detached()
         except SqlError as error:
             if error.code == _NOT_ALLOWED:

@@ -25,6 +25,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import (
     DEFAULT_OPTIONS,
@@ -45,7 +46,7 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.participants.database import LOCK_SECONDS, OVERTAKEN, DatabaseParticipant
+from quorate.transactions.participants.database import LOCK_TIMEOUT, OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
@@ -132,10 +133,10 @@ STATEMENT_MAX = 200
 _LOCK_TAG = (
     "locktype", "database", "relation", "page", "tuple", "virtualxid", "transactionid", "classid", "objid", "objsubid",
 )  # fmt: skip
-FENCE_SECONDS = 5.0
-DIRECT_SECONDS = 2.0
+FENCE_TIMEOUT = 5 * SECOND
+DIRECT_TIMEOUT = 2 * SECOND
 """The wait for the direct address. It is shorter than the first attempt of ``commit.finish``, to leave it time."""
-_POLL_SECONDS = 0.01
+_POLL_INTERVAL = 10 * MILLISECOND
 
 
 def gid(branch: Branch) -> str:
@@ -475,7 +476,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             # still tried if the direct address is down, hangs, or no longer leads to the same server.
             with suppress(ConnectionBrokenError, StepTimeoutError, UnknownBranchError):
                 direct = self.pool.use(lambda session: self._run_finish(session, statement))
-                yield from with_timeout(DIRECT_SECONDS, direct)
+                yield from with_timeout(DIRECT_TIMEOUT / SECOND, direct)
                 self._release(branch)
                 return
         if own is not None:
@@ -508,10 +509,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 if error.code != _BUSY:
                     raise
                 time = yield from now()
-                until = until or time + FENCE_SECONDS
+                until = until or time + FENCE_TIMEOUT / SECOND
                 if time > until:
                     raise
-                yield from sleep(_POLL_SECONDS)
+                yield from sleep(_POLL_INTERVAL / SECOND)
             else:
                 self._expect(verb.upper(), result)
                 return
@@ -536,12 +537,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def fence(self, branch: Branch) -> Flow[None]:
         """Terminate the session that works for the branch, if there is one."""
         holders = f"from pg_locks where pid is not null and {_holds(branch)}"
-        until = (yield from now()) + FENCE_SECONDS
+        until = (yield from now()) + FENCE_TIMEOUT / SECOND
         result = yield from self._execute_pooled(f"select pid, pg_terminate_backend(pid) {holders}", "fence")
         while result.rows:
             if (yield from now()) > until:
                 raise ParticipantError(f"the session {result.rows[0][0]} was terminated, but has not ended")
-            yield from sleep(_POLL_SECONDS)
+            yield from sleep(_POLL_INTERVAL / SECOND)
             result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
@@ -609,7 +610,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             ConnectionBrokenError: A statement writes, and the server is read only. The pool then connects again.
         """
         first = (
-            f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_SECONDS}s'; "
+            f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_TIMEOUT // SECOND}s'; "
             f"select where concat({DURABLE}, {WARNINGS_ON}) is null"
         )
         try:

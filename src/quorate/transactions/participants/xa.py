@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import (
@@ -55,13 +56,12 @@ _NOT_INSERTED = ("1142", "1143", "1399", NO_SUCH_TABLE)
 _NOT_UNDERSTOOD = ("1064", "1305", "1370")
 _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
-FENCE_SECONDS = 5.0
-_POLL_SECONDS = 0.01
+FENCE_TIMEOUT = 5 * SECOND
 BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
 """The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
-CLOCKS_SECONDS = 60
+CLOCK_SKEW_MAX = 1 * MINUTE
 """The maximum clock skew between a coordinator and the server."""
-ALONE_SECONDS = 3 * CLOCKS_SECONDS
+ALONE_RETENTION = 3 * CLOCK_SKEW_MAX
 """The time after its deadline, by the server's clock, for which the witness of a one-phase commit is kept.
 
 Its coordinator stops querying it before then.
@@ -184,7 +184,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             *([f"SET {settings}"] if settings else []),
             *self._guard,
             self._fail_if(
-                f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS}",
+                f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCK_SKEW_MAX // SECOND}",
                 "the clocks of server and coordinator differ by more than a minute",
             ),
             self._fail_if(
@@ -400,7 +400,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         owner = yield from self._owner(branch)
         if owner is None:
             return
-        until = (yield from now()) + FENCE_SECONDS
+        until = (yield from now()) + FENCE_TIMEOUT / SECOND
         try:
             yield from self._execute_pooled(f"KILL {owner}", "kill the owner")
         except SqlError as error:
@@ -409,7 +409,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         while (yield from self._owner(branch)) is not None:
             if (yield from now()) > until:
                 raise ParticipantError(f"the connection {owner} was killed, but the server has not released it")
-            yield from sleep(_POLL_SECONDS)
+            yield from sleep(0.01)
 
     def fence(self, branch: Branch) -> Flow[None]:
         """Ensure that no connection works for the branch, and that no later one can prepare it."""
@@ -467,7 +467,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return (
             f"SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {literal(f'q.{space}.')} "
             f"AND gtrid < {literal(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
-            f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_SECONDS}) * 1000) LIMIT {TIDY_ROWS}"
+            f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_RETENTION // SECOND}) * 1000) "
+            f"LIMIT {TIDY_ROWS}"
         )
 
     # ---- Replication

@@ -26,6 +26,7 @@ after it.
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.transactions.errors import (
     AbortedError,
     BranchEndedError,
@@ -45,20 +46,20 @@ from quorate.transactions.protocol.participant import Branch, Outcome, Participa
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.terms import TermLostError, Terms
 
-ROLLBACK_SECONDS = 5.0
+ROLLBACK_TIMEOUT = 5 * SECOND
 """The time limit for rolling back branches. Recovery handles those that are not reached."""
-DECISION_SECONDS = 5.0
+DECISION_TIMEOUT = 5 * SECOND
 """The time after the deadline for finding out whether a decision was written."""
-APPLY_SECONDS = 5.0
+APPLY_TIMEOUT = 5 * SECOND
 """The time after the deadline for committing the branches."""
-OUTCOME_RETENTION_SECONDS = 60.0
+OUTCOME_RETENTION = 1 * MINUTE
 """The time after the deadline for which participants keep the outcome of a transaction without a record.
 
-See ``participants.xa.ALONE_SECONDS``.
+See ``participants.xa.ALONE_RETENTION``.
 """
 _FORGOTTEN = "it was decided, and the decision is forgotten already"
-_RETRY_SECONDS = 0.02
-_RETRY_SECONDS_MAX = 0.5
+_RETRY_BACKOFF = 20 * MILLISECOND
+_RETRY_BACKOFF_MAX = 500 * MILLISECOND
 
 
 class EnlistedBranch:
@@ -151,7 +152,7 @@ def commit_prepared(
         return CommitResult(None, [], True)
     last, prepared = _split_last(voted_yes, log)
     time = yield from now()
-    until = max(gtid.deadline, time) + DECISION_SECONDS
+    until = max(gtid.deadline, time) + DECISION_TIMEOUT / SECOND
     if time >= gtid.deadline:
         message = f"the time was up after {time - gtid.began:.3f} s, before it was decided"
         stored = yield from abort_prepared(gtid, voted_yes, log, by, message)
@@ -196,7 +197,7 @@ def abort_prepared(
     if not prepared:
         yield from abort_transaction(gtid, last, log, by, reason, last)
         return None
-    stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, (yield from now()) + DECISION_SECONDS)
+    stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, (yield from now()) + DECISION_TIMEOUT / SECOND)
     if stored.decision is Decision.COMMIT:
         return stored
     yield from _apply_abort(stored, voted_yes, log, by)
@@ -224,7 +225,9 @@ def _apply_abort(stored: DecisionRecord, voted_yes: Sequence[EnlistedBranch], lo
     """Roll back the branches after ABORT has won. If all have ended, spare recovery its check of the record."""
     ended = yield from abort_transaction(stored.gtid, voted_yes, log, by, stored.reason, _split_last(voted_yes, log)[0])
     if ended and not stored.done and stored.by == by and stored.reason != TOO_LATE:
-        yield from gather([invoke("log: amend", log, log.amend, [amended(stored, done=True)])], ROLLBACK_SECONDS)
+        yield from gather(
+            [invoke("log: amend", log, log.amend, [amended(stored, done=True)])], ROLLBACK_TIMEOUT / SECOND
+        )
 
 
 def _split_last(
@@ -262,15 +265,15 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         # The error may have come after the commit. If a rollback succeeds, the branch was not committed.
         message = f"{part.name}: {str(error) or type(error).__name__}"
         outcome = Outcome.UNKNOWN
-        until = max(gtid.deadline, (yield from now())) + DECISION_SECONDS
+        until = max(gtid.deadline, (yield from now())) + DECISION_TIMEOUT / SECOND
         if not isinstance(error, ConnectionBrokenError):
-            (rolled_back,) = yield from gather([finish_once(Decision.ABORT, part)], ROLLBACK_SECONDS)
+            (rolled_back,) = yield from gather([finish_once(Decision.ABORT, part)], ROLLBACK_TIMEOUT / SECOND)
             if isinstance(rolled_back, Failed) and isinstance(rolled_back.error, BranchEndedError):
                 yield from _record_rollbacks(gtid, [part], [rolled_back], log, by, message, [part])
             outcome = rolled_back.value if isinstance(rolled_back, Done) else Outcome.UNKNOWN
         if outcome is Outcome.UNKNOWN:
             outcome = yield from _outcome_of(part, until)
-        if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION_SECONDS:
+        if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION / SECOND:
             # After such a long pause, the participant may report an abort only because it has deleted the outcome.
             outcome = Outcome.UNKNOWN
         if outcome is Outcome.COMMITTED:
@@ -282,7 +285,7 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
 
 def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
     """Query the branch's outcome until it is known, or until the time ``until``."""
-    pause = _RETRY_SECONDS
+    pause = _RETRY_BACKOFF / SECOND
     while True:
         try:
             found = yield from with_timeout(until - (yield from now()), confirmed_outcome(part))
@@ -293,7 +296,7 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
         if (yield from now()) + pause > until:
             return found
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_SECONDS_MAX)
+        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
 
 
 def confirmed_outcome(part: EnlistedBranch) -> Flow[Outcome]:
@@ -357,7 +360,7 @@ def prepare(
 
 def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
     """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or ""."""
-    pause = _RETRY_SECONDS
+    pause = _RETRY_BACKOFF / SECOND
     while True:
         try:
             yield from terms.extend(gtid)
@@ -369,7 +372,7 @@ def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
         else:
             return ""
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_SECONDS_MAX)
+        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
 
 
 def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
@@ -407,7 +410,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
         InDoubtError: It is unknown whether the decision was written.
         VotedNoError: A COMMIT should not be tried again. It may have been written, or may still be.
     """
-    pause = _RETRY_SECONDS
+    pause = _RETRY_BACKOFF / SECOND
     maybe_sent = False
     while True:
         try:
@@ -426,12 +429,12 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
                 raise InDoubtError(record.gtid.text, _FORGOTTEN)
             return stored
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_SECONDS_MAX)
+        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
 
 
 def abort(parts: Sequence[EnlistedBranch]) -> Flow[list[Done[Any] | Failed]]:
     """Roll back the reachable branches, and return each result. Recovery handles the rest."""
-    return (yield from gather([finish_once(Decision.ABORT, part) for part in parts], ROLLBACK_SECONDS))
+    return (yield from gather([finish_once(Decision.ABORT, part) for part in parts], ROLLBACK_TIMEOUT / SECOND))
 
 
 def abort_transaction(
@@ -477,7 +480,7 @@ def _record_rollbacks(
     if not left:
         return True
     record = DecisionRecord(gtid, Decision.ABORT, left, (yield from now()), by, reason, heuristic=others)
-    (written,) = yield from gather([_record_abort(record, log)], ROLLBACK_SECONDS)
+    (written,) = yield from gather([_record_abort(record, log)], ROLLBACK_TIMEOUT / SECOND)
     if others:
         raise HeuristicOutcomeError(gtid.text, Decision.ABORT.value, others, isinstance(written, Done))
     return False
@@ -498,7 +501,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
     Raises NotYetAppliedError, or HeuristicOutcomeError, which is also recorded in ``log``.
     """
     gtid = record.gtid
-    until = max(gtid.deadline, (yield from now())) + APPLY_SECONDS
+    until = max(gtid.deadline, (yield from now())) + APPLY_TIMEOUT / SECOND
     # Branches that only guard the others' work commit last, once that work is visible.
     parts = sorted(parts, key=lambda part: part.guards)
     writers = [part for part in parts if not part.guards]
@@ -530,7 +533,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
 def _raise_heuristic(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[None]:
     """Record the outcomes that contradict a stored decision, and raise HeuristicOutcomeError."""
     change = amended(record, heuristic=others)
-    (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_SECONDS)
+    (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_TIMEOUT / SECOND)
     raise HeuristicOutcomeError(record.gtid.text, record.decision.value, others, isinstance(noted, Done))
 
 
@@ -552,7 +555,7 @@ def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) ->
 
 def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outcome]:
     """Apply the decision to one branch, retrying until ``until``. Return its outcome, or raise the last error."""
-    pause = _RETRY_SECONDS
+    pause = _RETRY_BACKOFF / SECOND
     while True:
         # Use half the time, so that an unresponsive connection leaves time to try another.
         left = (until - (yield from now())) / 2
@@ -562,7 +565,7 @@ def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outco
             if (yield from now()) + pause > until:
                 raise
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_SECONDS_MAX)
+        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
 
 
 def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:

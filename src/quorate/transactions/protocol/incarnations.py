@@ -12,6 +12,7 @@ import json
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Register
@@ -21,10 +22,10 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord, amen
 
 OWNER, NAME = "quorate-servers", "incarnations"
 DOUBTFUL = "may have been restored or replaced since its decision was deleted"
-REQUEST_SECONDS = 30.0
-CHECK_SECONDS = 10.0
+REQUEST_TIMEOUT = 30 * SECOND
+CHECK_TIMEOUT = 10 * SECOND
 """The time after which a sweep leaves the remaining pages of a check to the next sweep."""
-_MARGIN_SECONDS = 0.002
+_MARGIN = 2 * MILLISECOND
 """More than the distance between the horizon and the deadline of the last deleted decision."""
 
 
@@ -99,7 +100,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
     # The register is read first, so that a slow sweep cannot store an outdated incarnation.
     version, servers = yield from _read(log)
     changed = False
-    results = yield from gather([_incarnation(one) for one in queried], REQUEST_SECONDS)
+    results = yield from gather([_incarnation(one) for one in queried], REQUEST_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
             unreachable[participant.name] = _reason(result.error)
@@ -118,7 +119,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
 
 
 def _check_pages(participant: Participant, server: Server, log: DecisionLog, findings: Findings) -> Flow[None]:
-    until = (yield from now()) + CHECK_SECONDS
+    until = (yield from now()) + CHECK_TIMEOUT / SECOND
     if not server.cursor:
         # These come first, because they may be settled at any moment, on the word of the previous incarnation.
         yield from _check(participant, (yield from invoke("sweep log: records", log, log.records)), log, findings)
@@ -142,7 +143,7 @@ def _check(
         if branch is None or record.decision is not Decision.COMMIT or name in record.heuristic:
             continue
         request = invoke(f"sweep {name}: outcome", participant, participant.outcome, branch)
-        outcome = yield from with_timeout(REQUEST_SECONDS, request)
+        outcome = yield from with_timeout(REQUEST_TIMEOUT / SECOND, request)
         if outcome is Outcome.ABORTED:
             missing.append(record)
         elif outcome is Outcome.UNKNOWN and record.done:
@@ -178,7 +179,7 @@ def deletable(
     # Only a coordinator that has a participant can tell whether it still needs a decision.
     absent = servers.keys() - participants.keys()
     found = [record for record in records if not any(branch.participant in absent for branch in record.branches)]
-    results = yield from gather([_confirmed(one) for one in queried], REQUEST_SECONDS)
+    results = yield from gather([_confirmed(one) for one in queried], REQUEST_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
             unreachable[participant.name] = f"its commits are not confirmed by its replica: {_reason(result.error)}"
@@ -189,7 +190,7 @@ def deletable(
         space = records[0].gtid.space
         deadlines = [gtid.deadline for gtid in prepared if gtid.space == space and gtid not in foreign]
         if deadlines:
-            before = min(deadlines) - _MARGIN_SECONDS
+            before = min(deadlines) - _MARGIN / SECOND
             found = [record for record in found if record.gtid.deadline < before]
     if not found or not queried:
         return found

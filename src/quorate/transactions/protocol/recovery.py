@@ -19,8 +19,9 @@ records are kept. A wrong clock makes transactions abort early or late, but cann
 
 from collections.abc import Callable, Container, Mapping, Sequence
 
+from quorate.common.time_units import DAY, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
@@ -37,18 +38,18 @@ from quorate.transactions.protocol.participant import (
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.terms import UNKNOWN_TERM, OrphanCheck
 
-KEEP_SECONDS = 60.0
+RETENTION = 1 * MINUTE
 """The time after its deadline for which a finished decision is kept."""
-RESOLVED_KEEP_SECONDS = 7 * 86400.0
+RESOLVED_RETENTION = 7 * DAY
 """The time for which a decision is kept after an operator has acknowledged its heuristic outcome."""
-REQUEST_SECONDS = 30.0
+REQUEST_TIMEOUT = 30 * SECOND
 """The time limit for one participant's part of a sweep."""
 ROUNDS = 3
 _FIRST_PAGE = 32
 """The number of settled records that a sweep reads if none of them is old."""
-UNKNOWN_SECONDS = 60.0
+UNKNOWN_AFTER = 1 * MINUTE
 """The time after its deadline for which a participant may be unsure of an outcome, such as while a session ends."""
-AHEAD_SECONDS = 60.0
+AHEAD_MAX = 1 * MINUTE
 """A transaction that began more than this far in the future had a wrong clock.
 
 It counts as overdue, or it would stay prepared until that time.
@@ -100,7 +101,7 @@ def sweep(
     space: str,
     by: str,
     *,
-    keep: float = KEEP_SECONDS,
+    keep: float = RETENTION / SECOND,
     released: Container[str] = (),
     clock: Callable[[], Flow[float]] = now,
 ) -> Flow[SweepReport]:
@@ -117,7 +118,7 @@ def sweep(
     orphans = OrphanCheck(participants, log)
     results = yield from gather(
         [_sweep_one(one, log, space, by, known, report, released, orphans) for one in participants.values()],
-        REQUEST_SECONDS,
+        REQUEST_TIMEOUT / SECOND,
     )
     listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
@@ -190,9 +191,9 @@ def _is_late(gtid: Gtid, time: float, age: float | None = None) -> bool:
     """
     lasts = gtid.deadline - gtid.began
     return (
-        time > gtid.deadline + GRACE_SECONDS
-        or (age is not None and age > lasts + GRACE_SECONDS)
-        or gtid.began > time + AHEAD_SECONDS
+        time > gtid.deadline + GRACE / SECOND
+        or (age is not None and age > lasts + GRACE / SECOND)
+        or gtid.began > time + AHEAD_MAX / SECOND
     )
 
 
@@ -389,14 +390,15 @@ def _none_committed(
 def _report_unknown(record: DecisionRecord, name: str, outcome: Outcome | None, report: SweepReport) -> Flow[None]:
     """Report a branch that has not shown its end. After a failed query, or if it is prepared, a later sweep will do."""
     report.unknown.append((record.gtid.text, name))
-    if outcome is Outcome.UNKNOWN and (yield from now()) > record.gtid.deadline + UNKNOWN_SECONDS:
+    if outcome is Outcome.UNKNOWN and (yield from now()) > record.gtid.deadline + UNKNOWN_AFTER / SECOND:
         report.undetermined.append((record.gtid.text, name))
 
 
 def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     """Return the branch's outcome, or None if the query fails."""
     (result,) = yield from gather(
-        [invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch)], REQUEST_SECONDS
+        [invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch)],
+        REQUEST_TIMEOUT / SECOND,
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
@@ -441,7 +443,8 @@ def _forget(
     horizon = min([horizon, *[gtid.deadline for gtid in report.orphaned]])
     for participant in tidying:
         (tidied,) = yield from gather(
-            [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)], REQUEST_SECONDS
+            [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)],
+            REQUEST_TIMEOUT / SECOND,
         )
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__
@@ -469,4 +472,4 @@ def _expired(log: DecisionLog, before: float) -> Flow[list[DecisionRecord]]:
 
 def _kept_for_operators(record: DecisionRecord, time: float) -> bool:
     """Return True if operators may still want to see who has acknowledged the record."""
-    return record.resolved is not None and time < record.resolved.at + RESOLVED_KEEP_SECONDS
+    return record.resolved is not None and time < record.resolved.at + RESOLVED_RETENTION / SECOND

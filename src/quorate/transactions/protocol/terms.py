@@ -3,7 +3,7 @@
 Presumed abort concludes from a missing record that a transaction was never committed. That is wrong if the log is
 another one, an empty one, or an old copy. So each coordinator process draws a random *term*, which its transaction ids
 carry. Before it prepares a transaction, it stores in the log that the term reaches beyond the transaction's start. One
-write covers ``EXTENSION_SECONDS``. A log *knows* a transaction if it has the term up to that point, and recovery aborts
+write covers ``TERM_EXTENSION``. A log *knows* a transaction if it has the term up to that point, and recovery aborts
 no other. A term that a log has lost is never extended, so the log cannot come to know what it has forgotten.
 
 The times of a term all come from its own process, so other clocks do not matter. Terms are kept in registers, so every
@@ -16,6 +16,7 @@ It looks exactly like the log of a coordinator that crashed. Only a participant 
 import json
 from collections.abc import Callable, Mapping
 
+from quorate.common.time_units import HOUR, SECOND
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.gtid import Gtid, new_term
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, Register
@@ -25,12 +26,12 @@ from quorate.transactions.protocol.records import DecisionRecord
 
 OWNER = "quorate-terms"
 """The participant name under which the registers are stored. A register has the terms that begin with its name."""
-EXTENSION_SECONDS = 5.0
-IDLE_SECONDS = 3600.0
+TERM_EXTENSION = 5 * SECOND
+IDLE_TIMEOUT = 1 * HOUR
 """The time after which an unused term is given up, because newer ones may have displaced it from its register."""
 TERMS_PER_REGISTER = 32
 """With 1,024 registers, a log keeps about the last 32,000 terms."""
-QUERY_SECONDS = 5.0
+QUERY_TIMEOUT = 5 * SECOND
 """The time limit for asking the participants whether they have committed an undecided transaction."""
 UNKNOWN_TERM = "it belongs to another decision log, or to a newer copy of this one"
 _NAME_LENGTH = 2
@@ -70,7 +71,7 @@ class Terms:
         """Return the term for a transaction that begins at ``time``."""
         end = self._ends[self._current]
         # After the clock was set back, the term would cover a long time without a write.
-        if end and not end - 2 * EXTENSION_SECONDS < time < end + IDLE_SECONDS:
+        if end and not end - 2 * TERM_EXTENSION / SECOND < time < end + IDLE_TIMEOUT / SECOND:
             self._begin()
         return self._current
 
@@ -92,7 +93,7 @@ class Terms:
                 raise TermLostError
             end = ends.pop(term, 0.0)
             if end <= gtid.began:
-                end = round(gtid.began + EXTENSION_SECONDS, 3)
+                end = round(gtid.began + TERM_EXTENSION / SECOND, 3)
                 value = json.dumps(dict([*ends.items(), (term, end)][-TERMS_PER_REGISTER:])).encode()
                 arguments = (OWNER, term[:_NAME_LENGTH], version, value)
                 if not (yield from invoke("log: write the term's register", log, log.write_register, *arguments)):
@@ -138,7 +139,7 @@ class OrphanCheck:
         queried = dict(self._participants)
         results = yield from gather(
             [invoke(f"sweep {name}: outcome", one, one.outcome, Branch(gtid, name)) for name, one in queried.items()],
-            QUERY_SECONDS,
+            QUERY_TIMEOUT / SECOND,
         )
         committed = []
         for name, result in zip(queried, results, strict=True):

@@ -11,16 +11,17 @@ from typing import Any
 
 from sqlalchemy.util import await_only
 
+from quorate.common.time_units import SECOND
 from quorate.transactions.admin.operator import CompletionReport, Operator
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol.commit import DECISION_SECONDS, decide
+from quorate.transactions.protocol.commit import DECISION_TIMEOUT, decide
 from quorate.transactions.protocol.flow import Flow, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import REQUEST_SECONDS
+from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT
 from quorate.transactions.protocol.terms import knows
 
 REASON = "decided by hand, through SQLAlchemy"
@@ -33,7 +34,7 @@ def _wait(found: Any) -> Any:
 def prepared(coordinator: Any, participant: Participant) -> list[str]:
     """Return the xids of the participant's prepared branches in the coordinator's space."""
     request = invoke(f"{participant.name}: recover", participant, participant.recover)
-    listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_SECONDS, request)))
+    listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_TIMEOUT / SECOND, request)))
     space = coordinator.engine.space
     return [one.name for one in listed if one.branch is not None and one.branch.gtid.space == space]
 
@@ -68,7 +69,7 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
         if branches:
             time = yield from now()
             record = DecisionRecord(gtid, decision, branches, time, engine.by, REASON)
-            yield from decide(engine.log, record, None, time + DECISION_SECONDS)
+            yield from decide(engine.log, record, None, time + DECISION_TIMEOUT / SECOND)
     return (yield from operator.commit(gtid))
 
 
@@ -77,6 +78,6 @@ def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
     found: list[Branch] = []
     for participant in engine.participants.values():
         request = invoke(f"{participant.name}: recover", participant, participant.recover)
-        listed: Sequence[Prepared] = yield from with_timeout(REQUEST_SECONDS, request)
+        listed: Sequence[Prepared] = yield from with_timeout(REQUEST_TIMEOUT / SECOND, request)
         found += [one.branch for one in listed if one.branch is not None and one.branch.gtid == gtid]
     return found

@@ -11,7 +11,7 @@ from logging import getLogger
 from typing import Final
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.consensus.zab.messages import epoch_of
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import CorruptionError, StorageError
@@ -38,7 +38,7 @@ log = getLogger(__name__)
 
 RESTORE_MAX_BYTES: Final = 1 << 30
 """The maximum size of an uploaded snapshot, which is held in memory."""
-_DEFAULT_INTERVALS_MS: Final = {"snapshot": 300, "restore": 300_000}
+_DEFAULT_INTERVALS: Final = {"snapshot": 300 * MILLISECOND, "restore": 5 * MINUTE}
 """The default rate limits. Apache documents five minutes for both, but applies a thousandth of that to snapshots."""
 _POLL: Final = 10 * MILLISECOND
 _LAST_RESTORABLE_ZXID: Final = 1 << 62
@@ -143,7 +143,7 @@ class PrivilegedCommands:
         if now < self._allowed_at.get(name, now):
             return False
         interval = self._member.config.admin_rate_limit
-        self._allowed_at[name] = now + (_DEFAULT_INTERVALS_MS[name] if interval is None else interval) * MILLISECOND
+        self._allowed_at[name] = now + (_DEFAULT_INTERVALS[name] if interval is None else interval * MILLISECOND)
         return True
 
     def _rate_limited(self, name: str) -> _CommandError:

@@ -6,9 +6,10 @@ Times are in milliseconds unless the name says ticks, and sizes are in bytes. Th
 
 from dataclasses import dataclass, field
 
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec
 from quorate.security.tls_settings import REQUIRED, TlsSettings
-from quorate.zookeeper.config.request_settings import CONTAINER_NEVER_USED_MS, MULTI_READ_MAX_BYTES, MULTI_READ_MAX_OPS
+from quorate.zookeeper.config.request_settings import CONTAINER_NEVER_USED, MULTI_READ_MAX_BYTES, MULTI_READ_MAX_OPS
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.persistence.compression import PLAIN
 
@@ -101,7 +102,7 @@ class MemberConfig:
     super_digest: str | None = None
     """The digest identity (``super:hash``) that bypasses all ACLs."""
     container_check_interval: int = 60_000
-    container_never_used_ms: int = CONTAINER_NEVER_USED_MS
+    container_never_used_ms: int = CONTAINER_NEVER_USED // MILLISECOND
     multi_read_max_ops: int = MULTI_READ_MAX_OPS
     multi_read_max_bytes: int = MULTI_READ_MAX_BYTES
 

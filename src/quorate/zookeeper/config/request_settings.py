@@ -2,13 +2,14 @@
 
 from dataclasses import dataclass
 
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 
 MAX_BUFFER = 0xFFFFF
 """The default of jute.maxbuffer, in bytes."""
 MULTI_READ_MAX_OPS = 1000
 MULTI_READ_MAX_BYTES = 64 << 20
-CONTAINER_NEVER_USED_MS = 300_000
+CONTAINER_NEVER_USED = 5 * MINUTE
 
 
 @dataclass(slots=True, eq=False, repr=False, kw_only=True)
@@ -39,4 +40,4 @@ class RequestSettings:
     upgrade_local_sessions: bool = False
     multi_read_max_ops: int = MULTI_READ_MAX_OPS
     multi_read_max_bytes: int = MULTI_READ_MAX_BYTES
-    container_never_used_ms: int = CONTAINER_NEVER_USED_MS
+    container_never_used_ms: int = CONTAINER_NEVER_USED // MILLISECOND

@@ -9,7 +9,7 @@ transactions that were applied while it was written (docs/decisions/0044).
 from logging import getLogger
 from typing import Final
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.peer import Peer
 from quorate.zookeeper.persistence.store import Recovered
@@ -19,7 +19,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
 
-_GRACE_MIN_MS: Final = 2000
+_GRACE_MIN: Final = 2 * SECOND
 
 
 def _fuzzy_end(tree: DataTree) -> int:
@@ -39,7 +39,7 @@ class ReadOnlyMode:
     def __init__(self, tick_ms: int, recovered: Recovered) -> None:
         self.deadline = NEVER
         """The time at which ``tick`` must be called, or NEVER."""
-        self._grace = max(tick_ms, _GRACE_MIN_MS) * MILLISECOND
+        self._grace = max(tick_ms * MILLISECOND, _GRACE_MIN)
         # A transaction that has left a trace in the snapshot was applied, so it was committed.
         self._exact_from = _fuzzy_end(recovered.tree)
         self._committed = max(recovered.committed, self._exact_from)

@@ -31,7 +31,8 @@ from tests.support.kafka import APACHE, OURS, TIMEOUT_S
 from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.kv_cluster import KvCluster
 
-from quorate.kv.protocol.decisions import GRACE_SECONDS
+from quorate.common.time_units import SECOND
+from quorate.kv.protocol.decisions import GRACE
 
 AT_ONCE = 4
 BATCH = 40
@@ -138,7 +139,7 @@ class Stage:
         self._certain |= {task["account"]: int(scenario.crash == DECIDED) for task in ready}
         if scenario.crash == PREPARED:
             # Recovery aborts only a transaction that is overdue.
-            time.sleep(self.short + GRACE_SECONDS)
+            time.sleep(self.short + GRACE / SECOND)
         if scenario.timed_out:
             self.wait_for_kafka_timeout()
         return [changed_task(task, action=scenario.action) for task in ready]
@@ -449,7 +450,7 @@ def test_a_consumer_that_dies_at_every_point_processes_each_record_once(stage: S
 def test_the_transactional_ids_of_dead_coordinators_are_used_again(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.participants.kafka.participant.IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("quorate.transactions.participants.kafka.participant.IDLE_TIMEOUT", 0)
     task = stage.task("transfer", before=4)
     for point in [DECIDED, ("before", "events: EndTxn", 1), ("after", "events: EndTxn", 1), DECIDED]:
         stage.crash([changed_task(task, strike=point)])

@@ -10,7 +10,7 @@ from tests.unit.kafka.log.log_bench import error_of, marker
 
 from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.producer_state import (
-    EXPIRATION_MS,
+    EXPIRATION,
     PRODUCERS_RETAINED,
     AbortedTxn,
     EndTxnMarker,
@@ -64,7 +64,7 @@ def test_possibly_expired_producer_can_continue() -> None:
     states = ProducerStateManager()
     assert states.check(7, 0, 5, 9, log_start=3) is None
     states.add(7, 0, 0, 0, 4, 1000, False)
-    for now in (1000, 1000 + EXPIRATION_MS):
+    for now in (1000, 1000 + EXPIRATION // MILLISECOND):
         states.expire([7, 8], now)
     assert not states.states
     assert states.check(7, 0, 5, 9, log_start=0) is None
@@ -87,7 +87,7 @@ def test_most_recent_producers_survive_a_restart_regardless_of_the_clock() -> No
     states = ProducerStateManager()
     for producer in range(PRODUCERS_RETAINED + 2):
         states.add(producer, 0, 0, producer, producer, 1000, False)
-    restored = unpack_producers(states.pack(), 1000 + 365 * EXPIRATION_MS)
+    restored = unpack_producers(states.pack(), 1000 + 365 * EXPIRATION // MILLISECOND)
     assert restored is not None
     assert restored.states.keys() == set(range(2, PRODUCERS_RETAINED + 2))
     assert restored.forgotten

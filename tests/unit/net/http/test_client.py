@@ -6,10 +6,12 @@ import pytest
 
 from quorate.common.time_units import MILLISECOND
 from quorate.net.http.client import Exchange
-from quorate.net.http.server_state import IDLE_MS
+from quorate.net.http.server_state import IDLE_TIMEOUT
 
 
-@pytest.mark.parametrize(("idle_ms", "reused"), [(IDLE_MS // 2, True), (IDLE_MS - 100, False)])
+@pytest.mark.parametrize(
+    ("idle_ms", "reused"), [(IDLE_TIMEOUT // MILLISECOND // 2, True), (IDLE_TIMEOUT // MILLISECOND - 100, False)]
+)
 def test_connection_is_not_reused_when_the_server_is_about_to_drop_it(idle_ms: int, reused: bool) -> None:
     """Eureka's clients send a heartbeat every 30 s, which is also the server's idle timeout."""
     env, connection = Mock(now=lambda: 0), Mock()

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from quorate.common.disk import File
 from quorate.common.environment import Handler, Listener, Timer
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.net.http.connection import HttpConnection
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
 from quorate.net.http.parser import MAX_HEADER_BYTES
 from quorate.net.http.server import HttpServer
-from quorate.net.http.server_state import IDLE_MS, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
+from quorate.net.http.server_state import IDLE_TIMEOUT, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
 
 WALL = 1795430524000
 
@@ -191,7 +191,11 @@ def echo(request: Request) -> Response:
 
 
 def start(
-    router: Router = echo, *, max_body: int = MAX_BODY_BYTES, idle_ms: int = IDLE_MS, max_connections: int = 256
+    router: Router = echo,
+    *,
+    max_body: int = MAX_BODY_BYTES,
+    idle_ms: int = IDLE_TIMEOUT // MILLISECOND,
+    max_connections: int = 256,
 ) -> tuple[World, HttpServer, Client]:
     world = World()
     server = HttpServer(world, router, max_body=max_body, idle_ms=idle_ms, max_connections=max_connections)

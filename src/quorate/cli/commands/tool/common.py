@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from quorate.common import properties
 from quorate.common.address import split_host_port
 from quorate.common.text_table import printable
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError, UnreachableError
 from quorate.inspection.kafka import ClientProperties, KafkaClient, read_client_properties
@@ -20,12 +21,11 @@ from quorate.kafka.protocol import Api, Message
 
 Value = TypeVar("Value")
 
-TIMEOUT_S: Final = 60.0
+TIMEOUT: Final = 1 * MINUTE
 """Kafka's ``default.api.timeout.ms``."""
 TOPIC: Final = 2
 BROKER: Final = 4
 """The types of configuration resources."""
-_POLL_S: Final = 0.25
 
 
 class _StoreOnce(argparse.Action):
@@ -96,7 +96,7 @@ async def wait_for(attempt: Callable[[], Awaitable[Value]], seconds: float) -> V
                     return await attempt()
                 except UnreachableError as error:
                     reason = str(error)
-                await asyncio.sleep(_POLL_S)
+                await asyncio.sleep(0.25)
     except TimeoutError:
         raise UnreachableError(f"timed out after {seconds:g} s: {reason}") from None
 
@@ -145,7 +145,7 @@ async def connect(
     path = arguments.command_config
     file, settings = read_client_properties(path) if path else ClientProperties(), client_settings(path)
     if seconds is None:
-        limit = settings.get("default.api.timeout.ms", str(int(TIMEOUT_S * 1000))).strip()
+        limit = settings.get("default.api.timeout.ms", str(TIMEOUT // MILLISECOND)).strip()
         if not re.fullmatch("[1-9][0-9]{0,9}", limit):
             raise UsageError(f"{path}: default.api.timeout.ms is {limit!r}, expected a positive number")
         seconds = int(limit) / 1000

@@ -10,8 +10,9 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.cli import connection, output
-from quorate.cli.commands.tool.common import TIMEOUT_S, Parser, with_ports, write
+from quorate.cli.commands.tool.common import TIMEOUT, Parser, with_ports, write
 from quorate.common.address import join_host_port
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.inspection.errors import AlreadyExistsError, NotEmptyError, NotFoundError, UnreachableError
 from quorate.inspection.zookeeper import ZooKeeperClient
@@ -39,7 +40,7 @@ def server(words: Sequence[str]) -> int:
     async def query() -> str:
         async with ZooKeeperClient(join_host_port(host, port)) as client:
             with suppress(UnreachableError):
-                return await client.mode(host, port, TIMEOUT_S)
+                return await client.mode(host, port, TIMEOUT / SECOND)
         return ""
 
     mode = asyncio.run(query())

@@ -5,6 +5,7 @@ from math import inf
 from typing import Final
 
 from quorate.common.go_duration import format_duration
+from quorate.common.time_units import DAY, MILLISECOND, MINUTE
 from quorate.consul.acl.resolver import ZERO_TIME
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import HttpError
@@ -12,7 +13,8 @@ from quorate.consul.http.go_json import Fields
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
-_MIN_MS, _MAX_MS = 60_000, 24 * 3_600_000
+_TTL_MIN = 1 * MINUTE
+_TTL_MAX = 1 * DAY
 
 
 def format_time(wall_ms: int) -> str:
@@ -46,7 +48,10 @@ def parse_expiration(fields: Fields, now_ms: int) -> JsonObject:
     left_ms = ttl // 1_000_000 if ttl else int(time_ms) - now_ms
     if left_ms < 0:
         raise HttpError(500, "ExpirationTime cannot be before CreateTime")
-    if not _MIN_MS <= left_ms <= _MAX_MS:
-        limit, was = "less than 1m0s" if left_ms < _MIN_MS else "more than 24h0m0s", format_duration(left_ms * 10**6)
+    if not _TTL_MIN // MILLISECOND <= left_ms <= _TTL_MAX // MILLISECOND:
+        limit, was = (
+            "less than 1m0s" if left_ms < _TTL_MIN // MILLISECOND else "more than 24h0m0s",
+            format_duration(left_ms * 10**6),
+        )
         raise HttpError(500, f"ExpirationTime cannot be {limit} in the future (was {was})")
     return {"ExpirationTime": format_time(now_ms + left_ms)}

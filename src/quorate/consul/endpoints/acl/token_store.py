@@ -13,7 +13,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import (
     HIDDEN,
     MANAGEMENT,
@@ -57,7 +57,7 @@ BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset
 _STATIC_DESCRIPTION: Final = "In the nodes' files"
 _RECENT_MAX: Final = 4096
 _NOT_BOOTSTRAPPED: Final = "ACL system must be bootstrapped before making any requests that require authorization"
-_DELETE_RETRY_MS: Final = 10_000
+_DELETE_RETRY_DELAY: Final = 10 * SECOND
 
 ObjectsById = dict[str, JsonObject]
 """Tokens, roles or policies, by ID."""
@@ -203,7 +203,7 @@ class TokenStore:
         registry, is_expired = self._backend.registry, self.token(id_) is None
         if not registry.stopped:
             # The wall clock may have been set back, and the deletion may fail or fall to another leader.
-            self._schedule(id_, _DELETE_RETRY_MS if is_expired else 1)
+            self._schedule(id_, _DELETE_RETRY_DELAY // MILLISECOND if is_expired else 1)
             self._refresh(id_)
             if is_expired and registry.service.leading:
                 registry.transact(plan, lambda error: None)

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import chain, count
 from typing import Final, TypeVar
 
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.event import EVENTS
 from quorate.consul.endpoints.snapshot import archive
@@ -40,7 +41,7 @@ log = logging.getLogger(__name__)
 _NOT_SAVED: Final = frozenset(table.name.encode() for table in (MEMBERS, EVENTS, CLUSTER, LEFT_AGENTS))
 """The tables that describe the running cluster. A restore keeps them."""
 _STAGE_BYTES: Final = 256 << 10
-_SESSION_TTL_MS: Final = 60_000
+_SESSION_TTL: Final = 1 * MINUTE
 _ATTEMPTS_MAX: Final = 5
 _REVISIONS_MEANWHILE: Final = 1 << 32
 """More revisions than a cluster issues during a restore."""
@@ -160,7 +161,7 @@ class SnapshotEndpoint:
         revision = max(reader.revision + SKIPPED, self._shard.machine.store.revision + _REVISIONS_MEANWHILE)
         failed_checks: list[bytes] = []
         records = chain(self._adapted(reader.records(), failed_checks), self._kept())
-        yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL_MS, session))
+        yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL // MILLISECOND, session))
         stages = 0
         for batch in archive.batches(records, _STAGE_BYTES):
             stages += 1

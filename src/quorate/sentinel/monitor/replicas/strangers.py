@@ -5,10 +5,11 @@ None of them is certain, because one of our own servers can show each after a re
 
 from collections.abc import Callable
 
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.sentinel.monitor.instances import NO_REPORT, SLAVE
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 
-STRAY_WRITES_S = 60
+STRAY_WRITES_AFTER = 1 * MINUTE
 """The uptime up to which a server that started empty as a master counts as a restarted replica with stray writes."""
 
 
@@ -34,4 +35,4 @@ def foreign_sign(info: ParsedInfo, before: ParsedInfo, known: Callable[[str, int
     if info.from_snapshot and len(info.histories) > 1:
         return "it started from an unknown master's snapshot"
     # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
-    return "clients write to it" if info.started_empty and info.uptime_s > STRAY_WRITES_S else ""
+    return "clients write to it" if info.started_empty and info.uptime_s > STRAY_WRITES_AFTER // SECOND else ""

@@ -25,7 +25,7 @@ from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor, find_successor, upper_bound
-from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
+from quorate.sentinel.monitor.switchover import PAUSE_MAX
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
@@ -51,7 +51,7 @@ RELEASE_DELAY = 10 * MILLISECOND
 REPEAT_AFTER = 5 * SECOND
 """The interval at which the password is set again while a replica has no link."""
 RECOVERY_TIMEOUT = 10 * SECOND
-RESIGN_AFTER_MS = 5000
+RESIGN_AFTER = 5 * SECOND
 """A leader that has lacked a server that it needs for this long beyond down-after-milliseconds lets another one try."""
 OVERRULE_AFTER = 1200 * MILLISECOND
 """The time for which the other sentinels must have lost a master that the leader reaches. It exceeds two of their
@@ -181,7 +181,7 @@ class Leader:
 
     @property
     def _resign_timeout_ms(self) -> int:
-        return self._master.down_after_ms + RESIGN_AFTER_MS
+        return self._master.down_after_ms + RESIGN_AFTER // MILLISECOND
 
     def _next_epoch(self) -> int:
         return max(self._view.epoch, self._master.config_epoch) + 1
@@ -589,7 +589,9 @@ class Leader:
             return
         if (target := self._choose_target()) is None:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")
-        limit_ms = min(PAUSE_MAX_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
+        limit_ms = min(
+            PAUSE_MAX // MILLISECOND, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms
+        )
 
         def begin() -> None:
             self._listener.failover_started(self._view.epoch + 1, planned=True)

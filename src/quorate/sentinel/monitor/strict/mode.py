@@ -18,7 +18,7 @@ from quorate.sentinel.monitor.strict import reachability
 from quorate.sentinel.monitor.strict.health import Findings
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
-from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX_MS, Pipeline
+from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX, Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
@@ -28,7 +28,7 @@ log = getLogger(__name__)
 
 REPORT_INTERVAL = 1 * MINUTE
 """The time before the same problem is reported again."""
-FORWARD_TIMEOUT = RECOVERY_TIMEOUT + TIMEOUT_MAX_MS * MILLISECOND
+FORWARD_TIMEOUT = RECOVERY_TIMEOUT + TIMEOUT_MAX
 NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outcome is unknown")
 
 
@@ -221,4 +221,4 @@ class StrictMode:
         requests = [command(*words) for words in (leader.link.login(), name, ("SENTINEL", *arguments)) if words]
         pipeline: Pipeline = Pipeline(lambda: pipeline.send(requests, lambda replies: finish(replies[-1])), finish)
         timer = self._env.call_at(self._env.now() + FORWARD_TIMEOUT, finish)
-        self._env.connect(leader.address.ip, leader.address.port, pipeline, TIMEOUT_MAX_MS)
+        self._env.connect(leader.address.ip, leader.address.port, pipeline, TIMEOUT_MAX // MILLISECOND)

@@ -20,7 +20,8 @@ from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
 RECONNECT_DELAY = 10 * MILLISECOND
 REFUSED_DELAY = 1 * SECOND
 """The delay before the next connection to a server that is not set up, or that rejected an order."""
-TIMEOUT_MIN_MS, TIMEOUT_MAX_MS = 1000, 5000
+TIMEOUT_MIN = 1 * SECOND
+TIMEOUT_MAX = 5 * SECOND
 """The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""
 TRANSIENT_ERRORS = ("LOADING", "BUSY")
 PRIORITY_QUERY: Command = ("CONFIG", "GET", "replica-priority")
@@ -189,7 +190,7 @@ class Session:
     def maintain(self) -> None:
         """Open a missing connection, and close one that is silent or leads to an outdated address."""
         now, address = self._env.now(), self.instance.address
-        timeout_ms = min(max(self.instance.down_after_ms, TIMEOUT_MIN_MS), TIMEOUT_MAX_MS)
+        timeout_ms = min(max(self.instance.down_after_ms, TIMEOUT_MIN // MILLISECOND), TIMEOUT_MAX // MILLISECOND)
         if self._pipeline is not None:
             silent = self._pipeline.batches and now - self._waiting_since > timeout_ms * MILLISECOND
             if silent or address.ip != self._ip:

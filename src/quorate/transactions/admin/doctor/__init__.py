@@ -5,6 +5,7 @@ It changes no data. Like the start of a coordinator, it creates Quorate's own ta
 
 from collections.abc import Mapping
 
+from quorate.common.time_units import SECOND
 from quorate.transactions.admin.doctor import postgres, xa
 from quorate.transactions.admin.doctor.report import CRASH, ERROR, FAILOVER, OK, WARNING, Checkup, Diagnosis
 from quorate.transactions.database_log.log import DatabaseLog
@@ -21,7 +22,7 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke
 from quorate.transactions.protocol.participant import LogBackedParticipant, Participant
 
-DOCTOR_SECONDS = 30.0
+DOCTOR_TIMEOUT = 30 * SECOND
 LOG = "decision log"
 
 
@@ -30,7 +31,7 @@ def diagnose(participants: Mapping[str, Participant], log: DecisionLog, timeout:
     checkups = [Checkup(name) for name in (*participants, LOG)]
     holder = log.last_resource.name if isinstance(log, DatabaseLog) else None
     flows = [_examine(one, participants[one.name], timeout, one.name != holder) for one in checkups[:-1]]
-    results = yield from gather([*flows, _examine_log(checkups[-1], log)], DOCTOR_SECONDS)
+    results = yield from gather([*flows, _examine_log(checkups[-1], log)], DOCTOR_TIMEOUT / SECOND)
     for checkup, result in zip(checkups, results, strict=True):
         if isinstance(result, Failed):
             checkup.add("setup", ERROR, describe([result.error]).removeprefix(f"{checkup.name}: "))

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from quorate.common.time_units import DAY, SECOND
 from quorate.transactions.admin.doctor.report import ERROR, OK, WARNING, Checkup
 from quorate.transactions.admin.doctor.sql import Rows, add_warnings, check_timeouts, promise, rows_from, rows_on
 from quorate.transactions.drivers.session import SqlError
@@ -11,7 +12,7 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.flow import Flow
 
-SEMI_SYNC_SECONDS = 86400
+SEMI_SYNC_TIMEOUT_MIN = 1 * DAY
 """A semi-synchronous source that waits at least this long for a replica counts as one that never gives up."""
 _TIMEOUTS = {"wait_timeout": 1, "idle_transaction_timeout": 1, "max_statement_time": 1, "max_execution_time": 1000}
 """The limits of either server, each with its units per second."""
@@ -108,10 +109,10 @@ def _check_replication(checkup: Checkup, settings: Mapping[str, str]) -> bool:
     seconds = int(semi["timeout"]) / 1000
     if semi["status"] != "ON":
         warnings.append("semi-synchronous replication has fallen back to asynchronous, because no replica responded")
-    if seconds < SEMI_SYNC_SECONDS:
+    if seconds < SEMI_SYNC_TIMEOUT_MIN // SECOND:
         warnings.append(
             f"after the semi-synchronous timeout of {seconds:g} s, commits silently stop waiting for a replica; "
-            f"expected {SEMI_SYNC_SECONDS} s or more"
+            f"expected {SEMI_SYNC_TIMEOUT_MIN // SECOND} s or more"
         )
     if semi.get("wait_no_replica") == "OFF":
         warnings.append("commits stop waiting when the replicas disconnect; expected wait_no_replica (or _slave) ON")

@@ -13,6 +13,7 @@ from enum import Enum
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.kafka.network.client_rules import RETRIABLE, next_backoff
 from quorate.kafka.protocol import Api, ErrorCode, Message, batches
 from quorate.transactions.errors import (
@@ -33,13 +34,13 @@ LAST_EPOCH = 32766
 """The end of a transaction with this epoch gives the producer a new id."""
 BATCH_BYTES = 256 << 10
 REQUEST_BYTES = 4 << 20
-METADATA_SECONDS = 60.0
+METADATA_AGE_MAX = 1 * MINUTE
 """The time for which a topic's partitions are cached. Keys are spread over added partitions after this time."""
-_NEW_TOPIC_SECONDS = 0.5
+_NEW_TOPIC_TIMEOUT = 500 * MILLISECOND
 """The time for which an unknown topic is looked up again, because a broker may not have heard of it yet."""
-_ANY_BROKER_SECONDS = 2.0
+_ANY_BROKER_TIMEOUT = 2 * SECOND
 """The time after which a request that any broker can serve goes to the next one."""
-_PRODUCE_SECONDS = 30.0
+_PRODUCE_TIMEOUT = 30 * SECOND
 _RECORD_OVERHEAD = 16
 _GROUP, _TRANSACTION = 0, 1
 """The key types of FindCoordinator."""
@@ -145,7 +146,7 @@ class Client:
         """
         time = yield from now()
         cached = self._topics.get(topic)
-        if cached is not None and 0 <= time - cached[0] < METADATA_SECONDS:
+        if cached is not None and 0 <= time - cached[0] < METADATA_AGE_MAX / SECOND:
             return cached[1]
 
         def look_up() -> Flow[list[Address | None]]:
@@ -157,7 +158,7 @@ class Client:
                 raise RetriableError(f"topic {topic}: the broker has no metadata")
             found = response["topics"][0]
             code = found["error_code"]
-            if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and (yield from now()) > time + _NEW_TOPIC_SECONDS:
+            if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and (yield from now()) > time + _NEW_TOPIC_TIMEOUT / SECOND:
                 raise VotedNoError(f"topic {topic} does not exist", ErrorCode(code).name)
             _check(code or (0 if found["partitions"] else ErrorCode.LEADER_NOT_AVAILABLE), f"topic {topic}")
             leaders = {row["partition_index"]: brokers.get(row["leader_id"]) for row in found["partitions"]}
@@ -205,7 +206,7 @@ class Client:
                 "replication_factor": min(3, len(brokers)),
                 "configs": [{"name": "cleanup.policy", "value": "delete"}],
             }
-            message = {"topics": [row], "timeout_ms": int(_ANY_BROKER_SECONDS * 1000)}
+            message = {"topics": [row], "timeout_ms": _ANY_BROKER_TIMEOUT // MILLISECOND}
             (found,) = (yield from self._to_any_broker(Api.CREATE_TOPICS, 7, message))["topics"]
             if found["error_code"] not in (0, ErrorCode.TOPIC_ALREADY_EXISTS):
                 raise _error(found["error_code"], f"topic {topic}", found["error_message"])
@@ -241,7 +242,9 @@ class Client:
         *others, last = self._brokers
         for address in others:
             try:
-                return (yield from with_timeout(_ANY_BROKER_SECONDS, self._request(address, api, version, message)))
+                return (
+                    yield from with_timeout(_ANY_BROKER_TIMEOUT / SECOND, self._request(address, api, version, message))
+                )
             except (ConnectionBrokenError, StepTimeoutError):
                 continue
         return (yield from self._request(last, api, version, message))
@@ -409,7 +412,7 @@ class Client:
                 if backlog.batches and size < REQUEST_BYTES:
                     size += sum(event.size + _RECORD_OVERHEAD for event in backlog.batches[0])
                     by_leader.setdefault((yield from self._leader(partition, until)), {})[partition] = backlog
-            seconds = min(until - (yield from now()), _PRODUCE_SECONDS)
+            seconds = min(until - (yield from now()), _PRODUCE_TIMEOUT / SECOND)
             yield from gather_values(
                 [self._send_batches(producer, at, led, seconds, positions) for at, led in by_leader.items()]
             )

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Any, NamedTuple
 
+from quorate.common.time_units import HOUR, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.kafka.client import Position, Producer
@@ -19,7 +20,7 @@ from quorate.transactions.participants.kafka.events import Event, Group, Offset
 from quorate.transactions.protocol.decision_log import Register
 
 VERSION = 1
-REWIND_SECONDS = 3600.0
+REWIND_WINDOW = 1 * HOUR
 """The time for which an entry keeps offsets that were committed again.
 
 It is far longer than ``max.poll.interval.ms``, within which a consumer that started from the old offsets must commit.
@@ -85,7 +86,7 @@ class IdEntry(NamedTuple):
     def is_free(self, time: float) -> bool:
         """Return True if another branch may take the entry at this Unix time."""
         if self.status is Status.COMMITTED:
-            return not self.offsets or time > self.at + REWIND_SECONDS
+            return not self.offsets or time > self.at + REWIND_WINDOW / SECOND
         return self.status is Status.ABORTED
 
     def finished(self, status: Status, following: Producer | None) -> "IdEntry":

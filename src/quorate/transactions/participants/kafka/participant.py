@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.kafka.network.client_rules import partition_for
 from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError, describe
@@ -47,23 +48,23 @@ from quorate.transactions.protocol.participant import (
 )
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
-TRANSACTION_TIMEOUT = 900.0
-"""The default of ``transaction_timeout``, in seconds. It is the default of ``transaction.max.timeout.ms``."""
+TRANSACTION_TIMEOUT = 15 * MINUTE
+"""The default of ``transaction_timeout``. It is the default of ``transaction.max.timeout.ms``."""
 RETAIN_BYTES = 256 << 10
 RETAIN_BYTES_MAX = 768 << 10
 MAX_OPEN = 16
-RETRY_SECONDS = 4.0
+RETRY_TIMEOUT = 4 * SECOND
 """The time for which one call retries Kafka's temporary errors after the vote. The caller then repeats the call."""
-IDLE_SECONDS = 30.0
+IDLE_TIMEOUT = 30 * SECOND
 """The time after which a sweep takes an unused id from its process, which may have died."""
-_MARKER_SECONDS = 0.02
+_MARKER_DELAY = 20 * MILLISECOND
 """The time that Kafka gets to write a transaction's markers. An id's next write would be made to wait for them."""
-_POLL_SECONDS = 0.001
+_POLL_INTERVAL = 1 * MILLISECOND
 _SPARE_IDS = 2
 """The number of ids that a process keeps beyond those in use, to give Kafka that time."""
 _DESCRIBE_AT_ONCE = 16
-_HUNG_SECONDS = 10.0
-"""The time beyond ``RETRY_SECONDS`` after which a sweep goes on without a hung broker."""
+_HUNG_AFTER = 10 * SECOND
+"""The time beyond ``RETRY_TIMEOUT`` after which a sweep goes on without a hung broker."""
 _OUTCOMES = {
     Status.COMMITTED: Outcome.COMMITTED,
     Status.LOST: Outcome.ABORTED,
@@ -129,7 +130,7 @@ class KafkaParticipant(LogBackedParticipant):
         transport: Transport,
         bootstrap: Sequence[Address],
         *,
-        transaction_timeout: float = TRANSACTION_TIMEOUT,
+        transaction_timeout: float = TRANSACTION_TIMEOUT / SECOND,
         retain_bytes: int = RETAIN_BYTES,
         max_open: int = MAX_OPEN,
         unique: Callable[[], str] = lambda: os.urandom(8).hex(),
@@ -313,7 +314,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def _take_idle(self, time: float) -> IdEntry | None:
         with suppress(IndexError):
-            if len(self._idle) > _SPARE_IDS or not 0 <= time - self._idle[0].at < _MARKER_SECONDS:
+            if len(self._idle) > _SPARE_IDS or not 0 <= time - self._idle[0].at < _MARKER_DELAY / SECOND:
                 return self._idle.popleft()
         return None
 
@@ -373,12 +374,12 @@ class KafkaParticipant(LogBackedParticipant):
         again after this branch's, or the consumer could have gone back to the ones before it.
         """
         keys = frozenset(offset.key for offset in offsets)
-        pause = _POLL_SECONDS
+        pause = _POLL_INTERVAL / SECOND
         while keys and any(keys & other.partitions for other in list(self._branches.values())):
             if (yield from now()) > until:
                 raise VotedNoError("an earlier transaction with offsets of the same partitions has not ended in time")
             yield from sleep(pause)
-            pause = min(pause * 2, _MARKER_SECONDS)
+            pause = min(pause * 2, _MARKER_DELAY / SECOND)
         active.partitions = keys
 
     def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[IdEntry]]:
@@ -587,7 +588,9 @@ class KafkaParticipant(LogBackedParticipant):
         results: list[Done[bool] | Failed] = []
         for at in range(0, len(unfinished), _DESCRIBE_AT_ONCE):
             chunk = unfinished[at : at + _DESCRIBE_AT_ONCE]
-            results += yield from gather([self._has_committed(entry) for entry in chunk], RETRY_SECONDS + _HUNG_SECONDS)
+            results += yield from gather(
+                [self._has_committed(entry) for entry in chunk], RETRY_TIMEOUT / SECOND + _HUNG_AFTER / SECOND
+            )
         return results
 
     def fence(self, branch: Branch) -> None:
@@ -625,7 +628,7 @@ class KafkaParticipant(LogBackedParticipant):
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Free the entries of committed branches that no process has used lately, and of settled heuristic outcomes."""
         time = yield from now()
-        old = [entry for entry in (yield from self._entries()) if not 0 <= time - entry.at < IDLE_SECONDS]
+        old = [entry for entry in (yield from self._entries()) if not 0 <= time - entry.at < IDLE_TIMEOUT / SECOND]
         unfinished = [entry for entry in old if entry.is_unfinished]
         freed = [
             entry.finished(Status.COMMITTED, _producer(entry)._replace(epoch=_producer(entry).epoch + 1))
@@ -698,7 +701,7 @@ class KafkaParticipant(LogBackedParticipant):
 
 
 def _soon() -> Flow[float]:
-    return (yield from now()) + RETRY_SECONDS
+    return (yield from now()) + RETRY_TIMEOUT / SECOND
 
 
 def _producer(entry: IdEntry) -> Producer:

@@ -5,6 +5,7 @@ a database. So under such a log each branch also writes its id to a topic of Quo
 (``database_log.losses``). The topic's retention deletes these records.
 """
 
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.kafka.protocol import batches
 from quorate.transactions.errors import ConfigurationError, VotedNoError
 from quorate.transactions.gtid import Gtid, parse
@@ -13,7 +14,7 @@ from quorate.transactions.participants.kafka.events import Event
 from quorate.transactions.protocol.flow import Flow, now
 from quorate.transactions.protocol.participant import Outcome
 
-_AHEAD_SECONDS = 3000.0
+_AHEAD_MAX = 50 * MINUTE
 """A record's timestamp is at most this far in the future. By default, brokers refuse more than an hour."""
 _COMMIT_MARKER = b"\0\0\0\1"
 """The key of a control record: version 0 and type 1."""
@@ -40,7 +41,7 @@ class KafkaWitnesses:
     def record(self, gtid: Gtid, until: float) -> Flow[Event]:
         """Return a branch's record. Its timestamp is the deadline, by which ``outcomes`` finds it."""
         yield from self.check(until)
-        stamp = min(gtid.deadline, (yield from now()) + _AHEAD_SECONDS)
+        stamp = min(gtid.deadline, (yield from now()) + _AHEAD_MAX / SECOND)
         return Event(self.topic, 0, round(stamp * 1000), None, gtid.text.encode(), ())
 
     def outcomes(self, since: float, until: float) -> Flow[dict[Gtid, Outcome]]:

@@ -13,6 +13,7 @@ differences:
 
 from uuid import UUID
 
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember
 from quorate.kafka.coordinator.group.classic.rebalance import (
@@ -26,8 +27,8 @@ from quorate.kafka.coordinator.group.classic.rebalance import (
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
-NEW_MEMBER_TIMEOUT = 300_000
-"""Milliseconds that a new member's JoinGroup may wait.
+NEW_MEMBER_TIMEOUT = 5 * MINUTE
+"""The time that a new member's JoinGroup may wait.
 
 A member without an id sends no heartbeats, so only this timeout reveals that it is gone.
 """
@@ -96,7 +97,7 @@ class ClassicGroup(RebalanceStateMachine):
             join.protocols,
         )
         member.is_new = True
-        member.deadline = self._deadline_in(now, NEW_MEMBER_TIMEOUT)
+        member.deadline = self._deadline_in(now, NEW_MEMBER_TIMEOUT // MILLISECOND)
         self.members.add(member, join.request)
         self._new_member_added = True
         self._rebalance(now)

@@ -15,7 +15,7 @@ assignment, and every member fetches its part with SyncGroup.
 
 from random import Random
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group.classic.events import Event, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, ClassicMembers
@@ -29,8 +29,8 @@ COMPLETING_REBALANCE = "CompletingRebalance"
 STABLE = "Stable"
 DEAD = "Dead"
 """The group is being deleted, or this broker is no longer its coordinator."""
-_STATIC_RECHECK_MIN = 1_000
-"""The minimum milliseconds between two checks for static members. Clients may request a rebalance timeout of 0."""
+_STATIC_RECHECK_MIN = 1 * SECOND
+"""The minimum time between two checks for static members. Clients may request a rebalance timeout of 0."""
 
 
 class RebalanceStateMachine:
@@ -201,7 +201,9 @@ class RebalanceStateMachine:
         for member in [each for each in members.by_id.values() if each.joining is None and each.instance_id is None]:
             members.remove(member.id)
         if not members.elect_joined() and members:
-            self._join_deadline = self._deadline_in(now, max(self._rebalance_timeout(), _STATIC_RECHECK_MIN))
+            self._join_deadline = self._deadline_in(
+                now, max(self._rebalance_timeout(), _STATIC_RECHECK_MIN // MILLISECOND)
+            )
             return
         self.generation += 1
         if not members:
