@@ -14,7 +14,7 @@ from typing import Any, Final
 from lab.simulation.agents.world import Process, World
 from quorate.common.time_units import SECOND
 from quorate.consul.rpc.membership import is_alive
-from quorate.consul.rpc.protocol import SERF_TTL
+from quorate.consul.timings import SERF_TTL
 from quorate.registry.state.records import Node
 
 _TTL: Final = SERF_TTL

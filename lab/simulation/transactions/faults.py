@@ -19,7 +19,7 @@ from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, sleep
 from quorate.transactions.protocol.participant import Listed
 from quorate.transactions.protocol.recovery import sweep
-from quorate.transactions.protocol.terms import TERM_EXTENSION
+from quorate.transactions.protocol.timings import TERM_EXTENSION
 
 _PROCESSES_MAX = 20
 _WRONG_SWEEP_SECONDS = 0.5

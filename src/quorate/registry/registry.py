@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
@@ -31,13 +31,11 @@ from quorate.registry.state.records import (
 )
 from quorate.registry.state.replica import UNAVAILABLE, CatalogReplica, Done
 from quorate.registry.state.transaction import EditRejectedError, Transaction
+from quorate.registry.timings import OUTPUT_INTERVAL, START_TIMEOUT
 
 __all__ = ["OUTCOME_UNKNOWN", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditRejectedError", "Registry", "Transaction"]
 
 UNKNOWN: Final = "there is no such instance, node or check"
-OUTPUT_EVERY: Final = 5 * MINUTE
-_START_TIMEOUT: Final = 2 * SECOND
-"""A member that finds no leader for this time after its start serves stale reads from its disk."""
 
 Edit = Callable[[Instance | None], Instance | None]
 """Maps the current record to the one to write: the same object for no change, or None to remove it.
@@ -106,7 +104,7 @@ class Registry:
     def loaded(self) -> bool:
         """Whether the catalog may serve stale reads: it has been current, or it has data and there is no leader."""
         return self.barrier.passed or (
-            self.service.leaderless_ms >= _START_TIMEOUT // MILLISECOND and self.catalog.index > 1
+            self.service.leaderless_ms >= START_TIMEOUT // MILLISECOND and self.catalog.index > 1
         )
 
     def start(self) -> None:
@@ -258,7 +256,7 @@ class Registry:
         found, recent = self._check(key, id_), (key, id_) in self._outputs
         only_output = found is not None and status == found.status and output != found.output
         if only_output and not recent:
-            self._outputs.set((key, id_), self.env.now() + OUTPUT_EVERY)
+            self._outputs.set((key, id_), self.env.now() + OUTPUT_INTERVAL)
         elif recent:
             self._output[key, id_] = (status, output) if only_output else None
         return only_output and recent
@@ -270,7 +268,7 @@ class Registry:
                 self._report(transaction, *check_key, status, output)
 
         if (deferred := self._output.pop(check_key, None)) is not None:
-            self._outputs.set(check_key, self.env.now() + OUTPUT_EVERY)
+            self._outputs.set(check_key, self.env.now() + OUTPUT_INTERVAL)
             self.transact(partial(plan, *deferred), _ignore)
 
 

@@ -65,6 +65,7 @@ from quorate.errors import ConfigError, UsageError
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
 from quorate.transactions.protocol.participant import Participant
+from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
 
 ACKNOWLEDGE = ("applied", "decided")
 DURATION_MAX = 365 * DAY
@@ -137,8 +138,6 @@ def load(file: str | Path) -> Config:
     """
     name = str(file)
     # Imported here, because the engine pulls in the drivers' sessions.
-    from quorate.transactions.engine import SWEEP_INTERVAL
-    from quorate.transactions.protocol.recovery import RETENTION
 
     top = toml.read(name)
     general = top.table("transactions")

@@ -15,7 +15,7 @@ from quorate.transactions import config
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import Ensemble
 from quorate.transactions.drivers.zookeeper import SCHEME
-from quorate.transactions.engine import OPEN, SWEEP_INTERVAL, Engine, TransactionState
+from quorate.transactions.engine import OPEN, Engine, TransactionState
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
@@ -28,7 +28,7 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke
 from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import DecisionRecord
-from quorate.transactions.protocol.recovery import RETENTION
+from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
 from quorate.transactions.write_set import log_for
 
 log = logging.getLogger("quorate.transactions")

@@ -52,8 +52,9 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import AHEAD_MAX, SweepReport, sweep
+from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.terms import TermLostError, Terms
+from quorate.transactions.protocol.timings import AHEAD_MAX
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 
@@ -64,7 +65,6 @@ ACTIVE, COMMITTING, COMMITTED, ABORTED, IN_DOUBT = "active", "committing", "comm
 PREPARED = "prepared"
 OPEN = (ACTIVE, PREPARED)
 ENDED = (COMMITTED, ABORTED, IN_DOUBT)
-SWEEP_INTERVAL = 10 * SECOND
 MEASURE_TIMEOUT = 5 * SECOND
 IDENTIFY_TIMEOUT = 5 * SECOND
 CHECK_TIMEOUT = 5 * SECOND

@@ -231,7 +231,7 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
                 with pytest.raises(InDoubtError):
                     tx.commit()
                 interrupting.join()
-            patch.setattr(incarnations, "REQUEST_TIMEOUT", 500 * MILLISECOND)
+            patch.setattr(incarnations, "SWEEP_TIMEOUT", 500 * MILLISECOND)
             unreachable: dict[str, str] = {}
             records = run(all_records(engine.log))
             assert run(incarnations.deletable(engine.participants, engine.log, records, (), unreachable)) == []

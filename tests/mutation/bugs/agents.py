@@ -9,7 +9,8 @@ from tests.mutation.bugs.registry import bind_to_no_check
 
 from lab.simulation.agents.run import SIMULATION
 from quorate.common.time_units import SECOND
-from quorate.consul.agent import failover, server_pool
+from quorate.consul import timings
+from quorate.consul.agent import failover
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.syncer import Syncer
@@ -114,7 +115,7 @@ BUGS: Final = Catalog(
         "slow-failover",
         "An agent waits for a silent server as long as its TTL.",
         Patch(ServerPool, "_widen", _keep_the_server),
-        Patch(server_pool, "_PROBE_TIMEOUT", 8 * SECOND),
+        Patch(timings, "HEARTBEAT_TIMEOUT", 8 * SECOND),
         faults=("server_hangs",),
         options={"faults": 2},
     ),

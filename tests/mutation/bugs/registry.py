@@ -132,7 +132,7 @@ BUGS: Final = Catalog(
     _bug(
         "ttls-restart-at-election",
         "Every election starts all TTLs again.",
-        Patch(monitor, "_OUTAGE", 0),
+        Patch(monitor, "OUTAGE", 0),
         faults=("crash", "server_cut"),
         options=_PLAIN,
     ),

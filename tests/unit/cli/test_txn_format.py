@@ -9,7 +9,8 @@ from quorate.transactions.admin.survey import ForeignBranch, Survey, Transaction
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Waiter
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, unpack
-from quorate.transactions.protocol.recovery import RESOLVED_RETENTION, SweepReport
+from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.protocol.timings import RESOLVED_RETENTION
 
 TEXT = "q.shop.01kbn5x0000000000000000000.1e8"
 DEADLINE_AFTER = 1.48

@@ -15,7 +15,7 @@ from quorate.transactions.participants.postgres_history import History, WalPosit
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.records import Decision
-from quorate.transactions.protocol.recovery import RETENTION, UNKNOWN_AFTER
+from quorate.transactions.protocol.timings import RETENTION, UNKNOWN_AFTER
 
 
 class Database(Memory):

@@ -14,7 +14,8 @@ from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.flow import Flow, now
 from quorate.transactions.protocol.participant import Branch, IncompleteListError, Prepared, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
-from quorate.transactions.protocol.recovery import RESOLVED_RETENTION, RETENTION, SweepReport, sweep
+from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.timings import RESOLVED_RETENTION, RETENTION
 
 
 class Scene:

@@ -17,7 +17,8 @@ from quorate.transactions.protocol.commit import EnlistedBranch, prepare
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.terms import TERM_EXTENSION, TermLostError, Terms
+from quorate.transactions.protocol.terms import TermLostError, Terms
+from quorate.transactions.protocol.timings import TERM_EXTENSION
 from quorate.transactions.sqlalchemy import manual_recovery
 
 

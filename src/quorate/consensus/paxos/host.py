@@ -16,7 +16,6 @@ from random import Random
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 from quorate.consensus.paxos import snapshots, validation, wire
@@ -30,7 +29,7 @@ from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install,
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
-from quorate.consensus.paxos.settings import PaxosSettings, default_heartbeat
+from quorate.consensus.paxos.settings import ELECTION_TIMEOUT, PaxosSettings, default_heartbeat
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.terms import Term, TermHistory, Terms
@@ -62,7 +61,7 @@ class HostSettings:
         groups: Sequence[int] = (1,),
         accept_quorum: int = 0,
         heartbeat: int = 0,
-        election_timeout: int = 500 * MILLISECOND,
+        election_timeout: int = ELECTION_TIMEOUT,
         lease: int = 0,
         clock_error: int = 1000,
         eager: bool = False,

@@ -17,25 +17,22 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
+from quorate.consensus.paxos.settings import HANDSHAKE_TIMEOUT, REDIAL_MAX, REDIAL_MIN
 from quorate.net.time_slicing import pace_reading
 
 log = logging.getLogger(__name__)
 
 QUEUE_MAX = 256 << 20
 """The maximum bytes, plus one frame, that are queued for a member that does not read."""
-_REDIAL_MIN = 20 * MILLISECOND
-_REDIAL_MAX = 500 * MILLISECOND
 _TIMEOUT_FACTOR_MAX = 8
 """The maximum idle timeout, as a multiple of ``idle``."""
 _STABLE_TIMEOUTS = 32
 """A member's idle timeout halves after this many timeout periods without a false alarm."""
 _HANDSHAKE_IDLE_FACTOR = 4
 """The idle timeout during the handshake, as a multiple of ``idle``."""
-_HANDSHAKE_TIMEOUT = 10 * SECOND
-"""The maximum duration of a handshake."""
 _UNIDENTIFIED_MAX = 64
 """The maximum number of incoming connections in the handshake.
 
@@ -147,7 +144,7 @@ class _ProtocolDetector:
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
-        self._timer = self._links.env.call_at(self._links.env.now() + _HANDSHAKE_TIMEOUT, connection.abort)
+        self._timer = self._links.env.call_at(self._links.env.now() + HANDSHAKE_TIMEOUT, connection.abort)
 
     def received(self, data: bytes) -> None:
         if self._handler is None:
@@ -314,8 +311,8 @@ class Links:
         if sid > self._sid:
             pause = self._idle + self.env.random.randrange(self._idle)
         else:
-            usual = self._pauses.get(sid, _REDIAL_MIN)
-            self._pauses[sid] = min(usual * 2, _REDIAL_MAX)
+            usual = self._pauses.get(sid, REDIAL_MIN)
+            self._pauses[sid] = min(usual * 2, REDIAL_MAX)
             pause = usual // 2 + self.env.random.randrange(usual)
 
         def again() -> None:
@@ -452,7 +449,7 @@ class Links:
             connection = link.connection
             if connection is None:
                 continue
-            if not link.sid and now - link.opened_at >= _HANDSHAKE_TIMEOUT:
+            if not link.sid and now - link.opened_at >= HANDSHAKE_TIMEOUT:
                 connection.abort()
             elif now - link.heard_at >= self._idle_timeout(link.sid) and not stalled:
                 if link.sid:

@@ -1,13 +1,20 @@
-"""The settings of a Paxos group."""
+"""The settings and timings of a Paxos group. Paxos is safe with any timing, so all values are our own."""
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 
 SID_MAX = 0xFFFF
 
-
+ELECTION_TIMEOUT = 500 * MILLISECOND
+"""The default minimum silence of the leader before an election."""
 _TURN = 50 * MILLISECOND
 _RARE_HEARTBEAT = 125 * MILLISECOND
+"""The usual interval between heartbeats, and the one that gives four per ``ELECTION_TIMEOUT``."""
+REDIAL_MIN = 20 * MILLISECOND
+REDIAL_MAX = 500 * MILLISECOND
+"""The range of the pause before a member is dialled again. The pause doubles with each failure."""
+HANDSHAKE_TIMEOUT = 10 * SECOND
+"""The maximum duration of a handshake."""
 
 
 def default_heartbeat(election_timeout: int, lease: int) -> int:

@@ -31,17 +31,11 @@ leader needs them to establish its epoch. Apache ignores older rounds, so the vo
 
 from collections.abc import Hashable
 
-from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.contract import NEVER, until
 from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import Notification, State, Vote
 from quorate.consensus.zab.replica import ZabReplica
-
-FINALIZE_WAIT = 200 * MILLISECOND
-RESEND_MIN = 200 * MILLISECOND
-RESEND_MAX = 2 * SECOND
-"""The maximum resend interval. Apache's is a minute, which delays an election that long when a vote is lost."""
-PROMPT_INTERVAL = 10 * SECOND
+from quorate.consensus.zab.timings import FINALIZE_WAIT, PROMPT_INTERVAL, RESEND_MAX, RESEND_MIN
 
 NO_VOTE = -(1 << 63)
 """The leader, zxid and epoch in an observer's vote, which proposes no member."""

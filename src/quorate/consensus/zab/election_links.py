@@ -21,7 +21,8 @@ from logging import getLogger
 
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.jute import INT
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
+from quorate.consensus.zab import timings
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
@@ -40,17 +41,6 @@ from quorate.errors import RemoteProtocolError
 
 log = getLogger(__name__)
 
-DIAL_TIMEOUT = 5 * SECOND
-HANDSHAKE_TIMEOUT = 5 * SECOND
-"""The timeout for the initial message and the login, and for the rest of a partly received notification."""
-LOGIN_GRACE = 1 * SECOND
-"""If SASL is optional, a peer that has not started to log in after this time is assumed not to use SASL."""
-RETRY_MIN = 20 * MILLISECOND
-RETRY_MAX = 1 * SECOND
-SIMULTANEOUS_DIAL_WINDOW = 2 * SECOND
-"""Two members may dial each other at once, so a link younger than this is not replaced when the smaller sid dials."""
-SILENCE_MAX = 3 * SECOND
-"""The time for which LOOKING votes may go unanswered. It must exceed ``election.RESEND_MAX``."""
 QUEUE_MAX = 8 << 20
 """The maximum bytes queued for a peer that does not read, before its link is closed."""
 FIRST_OBSERVER_ID = 1 << 62
@@ -142,7 +132,7 @@ class ElectionLinks:
             host, port = addresses[(self._dials[sid] - 1) % len(addresses)]
         else:
             host, port = self.env.random.choice(addresses)
-        self.env.connect(host, port, _ElectionLink(self, sid), DIAL_TIMEOUT // MILLISECOND)
+        self.env.connect(host, port, _ElectionLink(self, sid), timings.ELECTION_DIAL_TIMEOUT // MILLISECOND)
 
     # ---- calls from the links
 
@@ -169,7 +159,7 @@ class ElectionLinks:
     def called_by_smaller(self, sid: int, announced: Sequence[Address]) -> None:
         old = self._links.get(sid)
         if old is not None:
-            if self.env.now() - old.since < SIMULTANEOUS_DIAL_WINDOW:
+            if self.env.now() - old.since < timings.SIMULTANEOUS_DIAL_WINDOW:
                 return
             del self._links[sid]
             old.abort()
@@ -187,12 +177,12 @@ class ElectionLinks:
             del self._links[sid]
             # Apache replaces its link whenever a smaller sid dials. If we dialled again before the replacement arrives,
             # that would go on forever. So the backoff keeps growing until a link lasts.
-            if sid < self.sid or self.env.now() - link.since >= SIMULTANEOUS_DIAL_WINDOW:
+            if sid < self.sid or self.env.now() - link.since >= timings.SIMULTANEOUS_DIAL_WINDOW:
                 self._pauses.pop(sid, None)
             self._report(frozenset(self._links))
         if sid in self.addresses and sid not in self._links and sid not in self._timers and not self._closed:
-            pause = self._pauses.get(sid, RETRY_MIN)
-            self._pauses[sid] = min(pause * 2, RETRY_MAX)
+            pause = self._pauses.get(sid, timings.REDIAL_MIN)
+            self._pauses[sid] = min(pause * 2, timings.ELECTION_REDIAL_MAX)
             self._timers[sid] = self.env.call_at(self.env.now() + pause, lambda: self._redial(sid))
 
     def _redial(self, sid: int) -> None:
@@ -230,14 +220,14 @@ class _ElectionLink(BaseHandler):
         links.opened(self)
         if self.dialled is None:
             self._enter(links.unidentified)
-            self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
+            self._timer = links.env.call_at(self.since + timings.HANDSHAKE_TIMEOUT, connection.abort)
             return
         connection.write(encode_initial_message(links.sid, "|".join(map(str, links.addresses[links.sid]))))
         if links.sasl is None or links.sasl.login is None:
             self._admit()
             return
         self._login = OutgoingLogin(links.sasl.login, links.env.secret, connection)
-        self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
+        self._timer = links.env.call_at(self.since + timings.HANDSHAKE_TIMEOUT, connection.abort)
 
     def send(self, data: bytes) -> None:
         assert self._connection is not None
@@ -251,10 +241,10 @@ class _ElectionLink(BaseHandler):
         """Record a LOOKING vote, and close the link if such votes have gone unanswered for SILENCE_MAX."""
         now = self._links.env.now()
         first, last = self._unanswered or (now, now)
-        if now - last > SILENCE_MAX:
+        if now - last > timings.SILENCE_MAX:
             first = now  # the last vote of an earlier election needed no reply
         self._unanswered = first, now
-        if now - first >= SILENCE_MAX:
+        if now - first >= timings.SILENCE_MAX:
             log.warning("member %d does not answer on its election connection; trying the next address", self.peer)
             self.abort()
 
@@ -279,7 +269,7 @@ class _ElectionLink(BaseHandler):
             body, self._buffer = self._buffer[4 : 4 + size], self._buffer[4 + size :]
             self._links.received(self.peer, decode_notification(body))
         if self._buffer:
-            self._timer = self._links.env.call_at(self._links.env.now() + HANDSHAKE_TIMEOUT, self.abort)
+            self._timer = self._links.env.call_at(self._links.env.now() + timings.HANDSHAKE_TIMEOUT, self.abort)
 
     def _identified(self) -> bool:
         """Read the initial message, and return whether the peer's sid is known."""
@@ -304,7 +294,7 @@ class _ElectionLink(BaseHandler):
             if not links.sasl.required:
                 assert self._timer is not None
                 self._timer.cancel()
-                self._timer = links.env.call_at(links.env.now() + LOGIN_GRACE, self._login_grace_expired)
+                self._timer = links.env.call_at(links.env.now() + timings.LOGIN_GRACE, self._login_grace_expired)
         return True
 
     def _logged_in(self) -> bool:

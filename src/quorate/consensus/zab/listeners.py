@@ -5,15 +5,12 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Environment, Handler, Listener, Timer
-from quorate.common.time_units import SECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all
+from quorate.consensus.zab.timings import BIND_RETRY_INTERVAL
 from quorate.errors import UnavailableError, UsageError
 
 log = getLogger(__name__)
-
-RETRY = 1 * SECOND
-"""The interval at which an unavailable address is tried again, as in Apache's QuorumCnxManager."""
 
 
 class Listeners:
@@ -104,4 +101,4 @@ class Listeners:
             self._give_up(next(iter(self._missing.values())))
         else:
             self._retries -= 1
-            self._timer = self._env.call_at(self._env.now() + RETRY, self._attempt)
+            self._timer = self._env.call_at(self._env.now() + BIND_RETRY_INTERVAL, self._attempt)

@@ -14,7 +14,6 @@ picks. The driver dials the leader when a drain requests it, and reports ``conne
 
 from collections.abc import Hashable
 
-from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import Outbox, until
 from quorate.consensus.zab.configuration import Configuration, parse, version_of
 from quorate.consensus.zab.election import Election
@@ -23,11 +22,9 @@ from quorate.consensus.zab.leader import Leader
 from quorate.consensus.zab.learner import Learner, LearnerPhase
 from quorate.consensus.zab.messages import LeaderInfo, Message, Notification, Packet, Service, State, Vote, ZabEntry
 from quorate.consensus.zab.replica import RoleChange, ServiceEvent, WriteRequest, ZabReplica, ZabSettings
+from quorate.consensus.zab.timings import LEADER_REDIAL_MAX, REDIAL_MIN
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
-CONNECT_RETRY = 20 * MILLISECOND
-"""The initial backoff before the leader is dialled again. It doubles up to CONNECT_RETRY_MAX."""
-CONNECT_RETRY_MAX = 500 * MILLISECOND
 CONNECT_ATTEMPTS = 5
 """The number of dials before giving up on an elected member that does not act as the leader."""
 CONNECT_ATTEMPTS_UNREACHABLE = 2
@@ -100,7 +97,7 @@ class Peer:
         self._now = 0
         self._dial: int | None = None
         self._dial_at = 0
-        self._dial_wait = CONNECT_RETRY
+        self._dial_wait = REDIAL_MIN
         self._dials = 0
         self._dialling = False
         self._handover = False
@@ -301,7 +298,7 @@ class Peer:
     def _retry_dial(self, now: int) -> None:
         self._dialling = False
         self._dial_at = now + self._dial_wait
-        self._dial_wait = min(self._dial_wait * 2, CONNECT_RETRY_MAX)
+        self._dial_wait = min(self._dial_wait * 2, LEADER_REDIAL_MAX)
         learner = self.learner
         if (
             learner is not None
@@ -466,10 +463,10 @@ class Peer:
             self.leader.persisted()
         else:
             self.learner = Learner(self.replica, self._now, vote.leader, state == State.OBSERVING)
-            self._dial_wait = CONNECT_RETRY
+            self._dial_wait = REDIAL_MIN
             self._dials = 0
             if rejected:
-                self._dial_at = self._now + CONNECT_RETRY_MAX
+                self._dial_at = self._now + LEADER_REDIAL_MAX
             else:
                 self._start_dial()
         self._settle()

@@ -15,20 +15,19 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import Connection, Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.messages import Activate, Message, NewLeader, Packet, Proposals, Snap, without_covered
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
+from quorate.consensus.zab.timings import HANDSHAKE_TIMEOUT, LEADER_DIAL_TIMEOUT
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
 from quorate.errors import RemoteProtocolError
 from quorate.net.time_slicing import pace_reading
 
 log = getLogger(__name__)
 
-DIAL_TIMEOUT = 2 * SECOND
-LOGIN_TIMEOUT = 5 * SECOND
 STREAM_QUEUE_BYTES = 1 << 20
 """The bytes of a snapshot that are kept in the connection's send queue."""
 STREAM_TURN = 2 * MILLISECOND
@@ -101,7 +100,7 @@ class QuorumLinks:
         """Dial a leader at the next of its addresses, and abandon any earlier dial that has not completed."""
         host, port = addresses[self.dials % len(addresses)]
         self.dials += 1
-        self.env.connect(host, port, QuorumLink(self, self.dials), DIAL_TIMEOUT // MILLISECOND)
+        self.env.connect(host, port, QuorumLink(self, self.dials), LEADER_DIAL_TIMEOUT // MILLISECOND)
 
     def number(self, link: "QuorumLink") -> int:
         self._numbers -= 1
@@ -224,7 +223,7 @@ class QuorumLink:
         if self._login is None:
             self._admit()
         else:
-            self._timer = links.env.call_at(links.env.now() + LOGIN_TIMEOUT, connection.abort)
+            self._timer = links.env.call_at(links.env.now() + HANDSHAKE_TIMEOUT, connection.abort)
 
     def _admit(self) -> None:
         """Report the link to the member."""

@@ -9,22 +9,17 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.server_pool import Server, ServerPool
 from quorate.consul.dns import protocol as dns
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import blocking
 from quorate.consul.rpc.protocol import PREFIX
 from quorate.consul.rpc.transport import Cancel, Failure
+from quorate.consul.timings import OWN_RESPONSE_TIMEOUT, RESPONSE_TIMEOUT, WRITE_GRACE
 from quorate.net.http.message import Pending, Request, Response
 
 NO_SERVERS: Final = "No known Consul servers"
-_WRITE_GRACE: Final = 8 * SECOND
-"""The time that a write still waits for a former server. A server without a leader responds within 7 s."""
-_RESPONSE_TIMEOUT: Final = 1 * MINUTE
-"""The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
-_OWN_TIMEOUT: Final = 20 * SECOND
-"""The same limit for the agent's own requests. While a sync hangs, all later changes wait for it."""
 _ATTEMPTS_MAX: Final = 8
 _REPEATABLE: Final = ("/v1/session/renew/", dns.PATH)
 """The paths that may be repeated although their method is not GET."""
@@ -62,7 +57,7 @@ class Failover:
     def __call__(self, request: Request) -> Response | Pending:
         pending = Pending()
         repeatable = request.method == "GET" or request.path.startswith(_REPEATABLE)
-        call = _Call(request, pending.respond, repeatable, _WRITE_GRACE)
+        call = _Call(request, pending.respond, repeatable, WRITE_GRACE)
         if request.method == "GET" and request.argument("index"):
             try:
                 call.wait_until = self._env.now() + blocking(request)[1]
@@ -92,7 +87,7 @@ class Failover:
             query = [*others, ("wait", f"{wait // MILLISECOND}ms")]
             request = Request(request.method, request.path, query, request.headers, request.body, request.peer)
         call.attempts += 1
-        timeout = _OWN_TIMEOUT if request.path.startswith(PREFIX) else _RESPONSE_TIMEOUT
+        timeout = OWN_RESPONSE_TIMEOUT if request.path.startswith(PREFIX) else RESPONSE_TIMEOUT
         call.server, call.deadline = pool.current, now + wait + wait // 16 + timeout
         call.cancel = pool.current.send(request, partial(self._finished, call))
 

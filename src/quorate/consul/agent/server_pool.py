@@ -13,23 +13,17 @@ from typing import Any, Final
 
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.consul import timings
 from quorate.consul.errors import NO_LEADER
-from quorate.consul.rpc.protocol import HEARTBEAT_INTERVAL
 from quorate.consul.rpc.transport import Callback, Cancel, Failure, HttpTransport, Transport
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 
 log = logging.getLogger(__name__)
 
-_HEDGE_DELAY: Final = SECOND
 _START_DELAY: Final = 100 * MILLISECOND
 """The interval at which a server's agent tries its own server while that starts."""
-_PROBE_TIMEOUT: Final = 4 * SECOND
-_REBALANCE_INTERVAL: Final = 2 * MINUTE
-"""An agent moves to another server after one to two times this long, so that a restarted server gets its share."""
-_ADOPTION_DELAY: Final = 3 * SECOND
-"""The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
 _STALL_TIMEOUT: Final = SECOND
 """Shorter than a server's limit, because a response that waits for this agent also takes up the server's memory."""
 _SERVERS_MAX: Final = 32
@@ -118,7 +112,7 @@ class ServerPool:
         """True once all servers have been tried in this round."""
         self._heard_at = env.now()
         self._rebalance_at = 0
-        self._hedge_delay = _HEDGE_DELAY
+        self._hedge_delay = timings.HEDGE_DELAY
         self._stopped = False
 
     @property
@@ -189,7 +183,9 @@ class ServerPool:
         self._searching, self._widened = True, False
         first = self.current
         if self.known and (first is None or now >= self._rebalance_at):
-            self._rebalance_at = now + _REBALANCE_INTERVAL + self._env.random.randrange(_REBALANCE_INTERVAL)
+            self._rebalance_at = (
+                now + timings.REBALANCE_INTERVAL + self._env.random.randrange(timings.REBALANCE_INTERVAL)
+            )
             others = [address for address in self.known if self._servers[address] is not first]
             first = self._servers[self._env.random.choice(others or self.known)]
         self._schedule(now + self._hedge_delay, self._hedge)
@@ -214,9 +210,9 @@ class ServerPool:
     def _maintain(self) -> None:
         for server in list(self._servers.values()):
             server.close_idle(everything=False)
-            if server.probe is not None and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
+            if server.probe is not None and self._env.now() - server.probed_at >= timings.HEARTBEAT_TIMEOUT:
                 server.probe()
-                self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // SECOND} s", sent=True))
+                self._probed(server, Failure(f"no response within {timings.HEARTBEAT_TIMEOUT // SECOND} s", sent=True))
         self._notify()
 
     def _schedule(self, when: int, callback: Callable[[], None]) -> None:
@@ -268,7 +264,7 @@ class ServerPool:
             return False
         if server.address == LOCAL or (server.joins and self.current is None):
             return True
-        return self._env.now() - self._heard_at >= _ADOPTION_DELAY and any(
+        return self._env.now() - self._heard_at >= timings.ADOPTION_DELAY and any(
             2 * sum(self._servers[address].cluster == server.cluster for address in group) > len(group)
             for group in (self._seeds, self.known)
         )
@@ -306,9 +302,9 @@ class ServerPool:
                 self._choose(server, healthy=False)
             return
         if self._searching or not self.healthy:
-            self._searching, self._hedge_delay = False, _HEDGE_DELAY
+            self._searching, self._hedge_delay = False, timings.HEDGE_DELAY
             self._choose(server, healthy=True)
-            self._schedule(max(self._round_started, server.probed_at) + HEARTBEAT_INTERVAL, self._start_round)
+            self._schedule(max(self._round_started, server.probed_at) + timings.HEARTBEAT_INTERVAL, self._start_round)
         if server is self.current:
             self.accepted(found, server.probed_at)
 

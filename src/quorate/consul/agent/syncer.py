@@ -14,24 +14,21 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.failover import NO_SERVERS, Failover
 from quorate.consul.agent.interfaces import SyncSource
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.config import AgentConfig
 from quorate.consul.rpc import protocol
 from quorate.consul.rpc.protocol import NODE_ITEM, Item, Record, digest, for_catalog, node_items, overrides_tags
+from quorate.consul.timings import FULL_SYNC_INTERVAL, HEARTBEAT_INTERVAL, SYNC_RETRY_INTERVAL
 from quorate.net.http.message import Response
 from quorate.registry.state.records import Instance, pack
 
 log = logging.getLogger(__name__)
 
-_FULL_SYNC_INTERVAL: Final = 1 * MINUTE
-"""A periodic full sync follows the previous one after one to two times this long, as in Consul."""
 _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 128 << 10
-_RETRY_INTERVAL: Final = 15 * SECOND
-"""An item that the servers have refused is sent again after this time."""
 _IMMEDIATE_ATTEMPTS: Final = 2
 """After this many failures in a row, a sync is tried only once per heartbeat."""
 
@@ -199,7 +196,7 @@ class Syncer:
         """Learn what the catalog has, and mark everything that differs."""
         self._fingerprint = inventory["fingerprint"]
         self._refused.clear()
-        self._full_sync_at = self._env.now() + _FULL_SYNC_INTERVAL + self._env.random.randrange(_FULL_SYNC_INTERVAL)
+        self._full_sync_at = self._env.now() + FULL_SYNC_INTERVAL + self._env.random.randrange(FULL_SYNC_INTERVAL)
         digests: dict[Item, str] = {}
         for name, id_, hashed, tags in inventory["items"]:
             digests[name, id_] = hashed
@@ -290,14 +287,14 @@ class Syncer:
     def _pushed(self, taken: dict[Item, _Entry | None], waiting: int, result: Mapping[str, Any]) -> None:
         self._fingerprint, self._failures = result["fingerprint"], 0
         if result["drift"]:
-            self._full_sync_at = min(self._full_sync_at, self._env.now() + protocol.HEARTBEAT_INTERVAL)
+            self._full_sync_at = min(self._full_sync_at, self._env.now() + HEARTBEAT_INTERVAL)
         refused = {(name, id_): error for name, id_, error in result["errors"]}
         for item, entry in taken.items():
             (name, id_), key = item, _group_of(item)
             group = self._synced.setdefault(key, {})
             self._refused.pop(item, None)
             if item in refused:
-                self._refused[item], self._retry_at = entry, self._env.now() + _RETRY_INTERVAL
+                self._refused[item], self._retry_at = entry, self._env.now() + SYNC_RETRY_INTERVAL
                 what = f"service {id_!r}" if name else f"check {id_!r}" if id_ else "the node's metadata"
                 log.warning("the servers refuse the update of %s, which will be retried: %s", what, refused[item])
             elif entry is not None:

@@ -15,7 +15,8 @@ from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.limits import RECONNECT_TIMEOUT
 from quorate.consul.rpc.member import ALIVE, FAILED, LEFT, AgentMember
-from quorate.consul.rpc.protocol import AGENT, SERF_TTL
+from quorate.consul.rpc.protocol import AGENT
+from quorate.consul.timings import SERF_TTL
 from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Transaction
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, TTL, Check, Instance, Key, Node
 from quorate.registry.state.rows import Document, Table

@@ -24,7 +24,6 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Any, Final
 
-from quorate.common.time_units import SECOND
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.net.http.message import Request
 from quorate.registry.state.records import OUTPUT_MAX, SERF_HEALTH, Check, Instance, Node, pack
@@ -39,9 +38,6 @@ TOKEN: Final = f"{PREFIX}token"
 
 CONFLICT: Final = 409
 """The status for an agent that the cluster refuses, and for a write with an old epoch."""
-HEARTBEAT_INTERVAL: Final = 2 * SECOND
-SERF_TTL: Final = 8 * SECOND
-"""An agent that has reached no server for this long is failed. Within it, an agent can try every server four times."""
 TOKEN_HEADER: Final = "x-consul-token"
 AGENT: Final = "agent"
 """The key that marks what an agent wrote: in ``extra`` of its node and services, and in a check's ``definition``."""

@@ -15,6 +15,7 @@ from quorate.consul.errors import NO_LEADER
 from quorate.consul.rpc.membership import Membership, is_alive
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
+from quorate.consul.timings import DEAD_AFTER
 from quorate.errors import QuorateError
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Registry
@@ -27,8 +28,6 @@ GROUP: Final = 1
 SETTINGS: Final = Table("autopilot")
 """It has the document "settings" once an operator has changed them."""
 _VOTERS_MIN: Final = 3
-_DEAD_AFTER: Final = (2 * SECOND, 10 * SECOND)
-"""For an even and an odd number of voters. With an even number, the dead one only enlarges the quorum."""
 _CATCH_UP_TIMEOUT: Final = 1 * MINUTE
 _SHORT_CATCH_UP_TIMEOUT: Final = 1 * SECOND
 _REMOVE_PATH: Final = "/remove"
@@ -131,7 +130,7 @@ class Autopilot:
         count, settings = len(self._membership.state.voters), self.settings()
         if settings["CleanupDeadServers"] and count > max(_VOTERS_MIN, settings["MinQuorum"]):
             for id_, since in self._missing_since.items():
-                if self._env.now() - since >= _DEAD_AFTER[count % 2] and not self._removal_error(id_):
+                if self._env.now() - since >= DEAD_AFTER[count % 2] and not self._removal_error(id_):
                     return id_
         return ""
 

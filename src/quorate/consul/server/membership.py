@@ -17,20 +17,16 @@ from typing import Final
 
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
-from quorate.common.time_units import SECOND
 from quorate.consensus.paxos.members import MEMBERS_MAX
 from quorate.consul.server import state as records
 from quorate.consul.server.discovery import Discovery
 from quorate.consul.server.multiplexer import Multiplexer
 from quorate.consul.server.state import Contact, Proposal, State, Status, Voter, Voters
+from quorate.consul.timings import ABORT_AFTER, ORPHANED_AFTER
 from quorate.errors import StorageError
 
 log = logging.getLogger(__name__)
 
-_ABORT_AFTER: Final = 10 * SECOND
-"""The time that the founders have to store a proposal."""
-_ORPHANED_AFTER: Final = 20 * SECOND
-"""The time after which no status of a replaced coordinator is still in flight, or counts as current."""
 _JOINER_IDS: Final = (MEMBERS_MAX + 1, 1 << 16)
 """The range of store IDs from which a joining server draws its own."""
 
@@ -204,7 +200,7 @@ class ServerMembership:
         if all(other == proposal for other in supported):
             founders = proposal.founders
             return self._enter(own, own._replace(cluster=proposal.cluster, founders=founders, voters=founders))
-        if set(supported) - {None, proposal} or self._env.now() - self._saved_at > _ABORT_AFTER:
+        if set(supported) - {None, proposal} or self._env.now() - self._saved_at > ABORT_AFTER:
             return own._replace(proposal=None, contacts=())
         return own
 
@@ -266,6 +262,6 @@ class ServerMembership:
         if coordinator is not None:
             return coordinator.version >= proposal.version and coordinator.proposal != proposal
         # The coordinator has lost its data if another server has its address.
-        settled = self._env.now() - _ORPHANED_AFTER
+        settled = self._env.now() - ORPHANED_AFTER
         peers = [self.discovery.peers.get(one.address) for one in self.state.contacts if one.id != self.state.id]
         return all(peer is not None and peer.status is not None and peer.since < settled for peer in peers)

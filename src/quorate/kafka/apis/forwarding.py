@@ -1,15 +1,11 @@
 """Forwards requests that change the cluster to the active controller (KIP-590). Clients may send them to any broker."""
 
-from typing import Final
-
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.error_response import FORWARDED, controller_error_response, upgrade_request
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, KafkaError, Message
-
-_TIMEOUT: Final = 30 * SECOND
-"""The timeout for requests that have none of their own."""
+from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
 
 class ForwardingManager:
@@ -31,4 +27,4 @@ class ForwardingManager:
             request.respond(response)
 
         timeout = message.get("timeout_ms", 0) * MILLISECOND
-        self._controllers.request(api, message, on_response, timeout if timeout > 0 else _TIMEOUT)
+        self._controllers.request(api, message, on_response, timeout if timeout > 0 else CONTROLLER_TIMEOUT)

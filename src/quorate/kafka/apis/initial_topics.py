@@ -4,15 +4,15 @@ from collections.abc import Iterable
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.server import InitialTopic
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import ControllerClient, MetadataSource
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
 log = getLogger(__name__)
 
-_TIMEOUT = 30 * SECOND
 _RETRY_BACKOFF = 250 * MILLISECOND
 _TEMPORARY = (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER)
 _INTERNAL_REPLICAS = 3
@@ -44,8 +44,8 @@ class InitialTopicCreator:
     def _send(self) -> None:
         if self._pending:
             topics = [_entry(topic) for topic in self._pending.values()]
-            message = {"topics": topics, "timeout_ms": _TIMEOUT // MILLISECOND, "validate_only": False}
-            self._controllers.request(Api.CREATE_TOPICS, message, self._on_response, _TIMEOUT)
+            message = {"topics": topics, "timeout_ms": CONTROLLER_TIMEOUT // MILLISECOND, "validate_only": False}
+            self._controllers.request(Api.CREATE_TOPICS, message, self._on_response, CONTROLLER_TIMEOUT)
 
     def _on_response(self, response: Message | KafkaError) -> None:
         for row in () if isinstance(response, KafkaError) else response["topics"]:
@@ -117,8 +117,12 @@ class ReplicationFitter:
         if topics:
             log.info("adding replicas to %s, for brokers that have joined", ", ".join(each["name"] for each in topics))
             self._in_flight = True
-            message = {"topics": topics, "timeout_ms": _TIMEOUT // MILLISECOND, "allow_replication_factor_change": True}
-            self._controllers.request(Api.ALTER_PARTITION_REASSIGNMENTS, message, self._on_response, _TIMEOUT)
+            message = {
+                "topics": topics,
+                "timeout_ms": CONTROLLER_TIMEOUT // MILLISECOND,
+                "allow_replication_factor_change": True,
+            }
+            self._controllers.request(Api.ALTER_PARTITION_REASSIGNMENTS, message, self._on_response, CONTROLLER_TIMEOUT)
 
     def _assignments(self, name: str) -> list[Message]:
         """Return the new replicas of the partitions that this broker leads, if they have too few."""

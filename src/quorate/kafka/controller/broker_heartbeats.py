@@ -1,27 +1,20 @@
 """The brokers' sessions on the active controller, kept in memory only. Mirrors Kafka's ``BrokerHeartbeatManager``.
 
 A broker is fenced when no heartbeat has arrived for ``broker.session.timeout.ms``. Usually it happens sooner, because
-the connections of a dead process close. A broker that does not reconnect within ``GRACE`` counts as dead. The members
-of the quorum also detect a silent member, as after a SIGSTOP or a network partition. Such a broker is fenced after
-``SILENCE``, unless the session timeout differs from its default.
+the connections of a dead process close. A broker that does not reconnect within ``RECONNECT_GRACE`` counts as dead.
+The members of the quorum also detect a silent member, as after a SIGSTOP or a network partition. Such a broker is
+fenced after ``BROKER_SILENCE_MAX``, unless the session timeout differs from its default.
 
 Fencing is always safe for data. A broker that is alive after all loses its leaderships briefly, and returns with its
 next heartbeat. But on a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false
-alarm doubles the grace period, up to eight times ``GRACE``.
+alarm doubles the grace period, up to eight times ``RECONNECT_GRACE``.
 """
 
 from collections.abc import Callable
 
-from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.timings import GRACE_RESET_TIME, RECONNECT_GRACE, RECONNECT_GRACE_MAX
 
-GRACE = 200 * MILLISECOND
-"""The time for a broker to reconnect. A live broker reconnects and sends a heartbeat within milliseconds."""
-SILENCE = 2500 * MILLISECOND
-"""Longer than the heartbeat interval, so that a broker that can reach this controller is not fenced."""
-_GRACE_MAX = 8 * GRACE
-_GRACE_RESET_TIME = 1 * MINUTE
-"""The time without a false alarm after which the grace period returns to ``GRACE``."""
 NEVER = -1
 
 
@@ -48,7 +41,7 @@ class BrokerHeartbeatManager:
         self._sessions: dict[int, BrokerSession] = {}
         self._fenced: set[int] = set()
         """The brokers that were fenced because their session expired."""
-        self._grace = GRACE
+        self._grace = RECONNECT_GRACE
         self._false_alarm_at = 0
 
     def begin(self, now: int, image: MetadataImage, missing: Callable[[int], int | None]) -> None:
@@ -74,7 +67,7 @@ class BrokerHeartbeatManager:
         if broker in self._fenced:
             self._fenced.discard(broker)
             if not new:
-                self._grace, self._false_alarm_at = min(2 * self._grace, _GRACE_MAX), now
+                self._grace, self._false_alarm_at = min(2 * self._grace, RECONNECT_GRACE_MAX), now
         self._sessions[broker] = BrokerSession(now + self._timeout, offset)
 
     def progress(self, now: int) -> dict[int, tuple[int, int]]:
@@ -92,8 +85,8 @@ class BrokerHeartbeatManager:
 
     def dropped(self, now: int, broker: int, grace: int = 0) -> None:
         """Shorten the session after a disconnect. ``grace`` applies if it is longer than the current grace period."""
-        if now - self._false_alarm_at >= _GRACE_RESET_TIME:
-            self._grace = GRACE
+        if now - self._false_alarm_at >= GRACE_RESET_TIME:
+            self._grace = RECONNECT_GRACE
         grace = max(grace, self._grace)
         session = self._sessions.get(broker)
         if session is not None:

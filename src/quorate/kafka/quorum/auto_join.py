@@ -8,15 +8,12 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import SECOND
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import CONTROLLER_TIMEOUT, FAILED_REQUEST_BACKOFF
 
 log = getLogger(__name__)
-
-_TIMEOUT = 30 * SECOND
-_RETRY_BACKOFF = 1 * SECOND
 
 
 class AutoJoiner:
@@ -52,13 +49,13 @@ class AutoJoiner:
             else:
                 then(response)
 
-        self._controllers.request(api, message, on_response, _TIMEOUT)
+        self._controllers.request(api, message, on_response, CONTROLLER_TIMEOUT)
 
     def _retry(self, reason: str) -> None:
         if reason and reason != self._last_failure:
             log.warning("this node has not joined the controller quorum yet: %s", reason)
         self._last_failure = reason
-        self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.start)
+        self._timer = self._env.call_at(self._env.now() + FAILED_REQUEST_BACKOFF, self.start)
 
     def _added(self, response: Message) -> None:
         code = response["error_code"]

@@ -19,12 +19,10 @@ from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.position import MetadataPosition, unpack_positions
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import LIFECYCLE_BACKOFF_MAX, LIFECYCLE_BACKOFF_MIN
 
 log = getLogger(__name__)
 
-_BACKOFF_MIN = 50 * MILLISECOND
-_BACKOFF_MAX = 1 * SECOND
-"""The bounds of the exponential backoff between failed attempts."""
 _SKEW_MAX = 1 * MINUTE
 _SKEW_WARNING_DELAY = 30 * SECOND
 """The broker warns when its clock has differed from the cluster's by more than ``_SKEW_MAX`` for this long."""
@@ -104,7 +102,7 @@ class BrokerLifecycleManager:
         """The cluster's time in the last heartbeat response, and the monotonic time at which that arrived."""
         self._warn_at: int | None = env.now() + _SKEW_WARNING_DELAY
         """The time from which a wrong clock is logged, or None if it has been."""
-        self._backoff = _BACKOFF_MIN
+        self._backoff = LIFECYCLE_BACKOFF_MIN
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
         self._shutdown_timer: Timer | None = None
@@ -227,7 +225,7 @@ class BrokerLifecycleManager:
                 return
             code = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
             if code == ErrorCode.NONE and not isinstance(response, KafkaError):
-                self._backoff = _BACKOFF_MIN
+                self._backoff = LIFECYCLE_BACKOFF_MIN
                 callback(response)
             elif isinstance(response, dict) and len(conflict := unpack_positions(response["conflict"])) == 2:
                 self._on_conflict(*conflict)
@@ -262,7 +260,7 @@ class BrokerLifecycleManager:
         else:
             log.info("%s: %s", api.name, reason)
         self._wait(self._backoff)
-        self._backoff = min(self._backoff * 2, _BACKOFF_MAX)
+        self._backoff = min(self._backoff * 2, LIFECYCLE_BACKOFF_MAX)
 
     def _wait(self, delay: int) -> None:
         self._timer = self._env.call_at(self._env.now() + delay, self._send_next)
@@ -327,4 +325,4 @@ class BrokerLifecycleManager:
             self._wait(0)
         else:
             settled = response["is_caught_up"] and self._done is None and not self._catching_up
-            self._wait(self._interval if settled else _BACKOFF_MIN)
+            self._wait(self._interval if settled else LIFECYCLE_BACKOFF_MIN)

@@ -8,22 +8,16 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
+from quorate.kafka.timings import CONTROLLER_BACKOFF, CONTROLLER_SILENCE_MAX
 
 if TYPE_CHECKING:
     from quorate.kafka.controller.service import QuorumController
 
-
-_RETRY_BACKOFF = 20 * MILLISECOND
-"""The delay before a request that no controller accepted is retried. A new leader ends the delay early."""
-
-_RESPONSE_TIMEOUT = 5 * SECOND
-"""The time without a response after which a controller counts as dead, and the next one is tried."""
 
 _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_PARTITION, Api.ALLOCATE_PRODUCER_IDS))
 """The requests that brokers send for themselves. They see the outcome in the metadata."""
@@ -130,7 +124,7 @@ class ControllerChannel:
                 self._voters[leader],
                 f"node-{self._node}",
                 lambda link: self._connection_closed(leader, link),
-                _RESPONSE_TIMEOUT,
+                CONTROLLER_SILENCE_MAX,
             )
 
         def on_response(response: Message | None) -> None:
@@ -171,7 +165,7 @@ class ControllerChannel:
 
     def _back_off(self) -> None:
         if self._timer is None and not self._stopped:
-            self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.send_pending)
+            self._timer = self._env.call_at(self._env.now() + CONTROLLER_BACKOFF, self.send_pending)
 
     def stop(self) -> None:
         """Stop the channel. The callbacks of waiting requests are never called."""

@@ -23,7 +23,6 @@ from logging import getLogger
 
 from quorate.common.disk import Disk, Remove, Write
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.controller.metadata_fetch import KRAFT_SNAPSHOT, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
@@ -31,13 +30,12 @@ from quorate.kafka.metadata.snapshot import restore, snapshot
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.kraft_import import KraftMetadata, conflict
+from quorate.kafka.timings import INITIAL_STATE_TIMEOUT, METADATA_FETCH_BACKOFF
 
 log = getLogger(__name__)
 
 IMPORTED = "imported"
 """A file next to the journal. It only saves work, so it is not synced."""
-_RESPONSE_TIMEOUT = 2 * SECOND
-_RETRY_BACKOFF = 50 * MILLISECOND
 
 SnapshotCallback = Callable[[bytes], None]
 """Called with a snapshot of the metadata, which is empty if there is none."""
@@ -144,7 +142,7 @@ class _Search:
 
         def lost(_: NodeConnection) -> None:
             if self._links.pop(other, None) is not None and not self._stopped:
-                self._env.call_at(self._env.now() + _RETRY_BACKOFF, lambda: self._fetch_from(other, address))
+                self._env.call_at(self._env.now() + METADATA_FETCH_BACKOFF, lambda: self._fetch_from(other, address))
 
         def on_response(response: Message | None) -> None:
             if response is None or self._stopped:
@@ -175,7 +173,9 @@ class _Search:
             request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
             link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, on_response)
 
-        link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _RESPONSE_TIMEOUT)
+        link = self._links[other] = NodeConnection(
+            self._env, address, f"node-{self._node}", lost, INITIAL_STATE_TIMEOUT
+        )
         fetch_next_part()
 
     def _has_enough(self) -> bool:

@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import REJOINED, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
-from quorate.kafka.controller.broker_heartbeats import SILENCE
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import ControllerSettings, QuorumController
@@ -30,13 +29,13 @@ from quorate.kafka.quorum.channel import ControllerChannel
 from quorate.kafka.quorum.initial_state import ImportCheck, InitialState, is_imported
 from quorate.kafka.quorum.listener import ControllerApis
 from quorate.kafka.quorum.voters import GROUP, QuorumApis, addresses
+from quorate.kafka.timings import BROKER_SILENCE_MAX, SUSPICION_TIME
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 FOLDER = f"{kraft_import.FOLDER}/quorate"
 """The directory of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
-_SUSPICION_TIME = 1 * SECOND
 _SEGMENT_BYTES = 8 << 20
 _PREALLOCATE = 1 << 20
 _SNAPSHOT_BYTES = 8 << 20
@@ -81,7 +80,7 @@ class ControllerMember:
         self._controller_settings = ControllerSettings(
             cluster_id, config.get, config.scram_users, config.ignores_case, sweep_max
         )
-        self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or SILENCE
+        self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or BROKER_SILENCE_MAX
         """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""
         self._on_role_change = role_changed
         self._services: list[QuorumController] = []
@@ -183,7 +182,7 @@ class ControllerMember:
     def suspects(self, broker: int) -> bool:
         """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
         lost_at = self._lost.get(broker)
-        return lost_at is not None and self._host.env.now() - lost_at < _SUSPICION_TIME
+        return lost_at is not None and self._host.env.now() - lost_at < SUSPICION_TIME
 
     def _link_up(self, sid: int) -> None:
         self._lost.pop(node_of(sid), None)

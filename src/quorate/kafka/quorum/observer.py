@@ -5,8 +5,9 @@ from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.kafka import timings
 from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import NO_LEADER, MetadataDelta, MetadataImage, MetadataListener
@@ -23,14 +24,6 @@ if TYPE_CHECKING:
 
 log = getLogger(__name__)
 
-_WAIT = 1 * SECOND
-_RESPONSE_TIMEOUT = 3 * SECOND
-_LEADERLESS_MAX = 1 * SECOND
-"""The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
-_RETRY_BACKOFF = 50 * MILLISECOND
-"""The delay before the next controller is tried."""
-_CATCH_UP_MAX = 1 * SECOND
-"""The longest time for which the response to a forwarded request waits until this broker has seen the change."""
 _BEYOND_THE_END = (1 << 63) - 1
 
 
@@ -105,7 +98,7 @@ class MetadataObserver:
                 self._release()
 
         self._catching_up[then] = _BEYOND_THE_END
-        self._env.call_at(self._env.now() + _CATCH_UP_MAX, finish)
+        self._env.call_at(self._env.now() + timings.CATCH_UP_MAX, finish)
         link.send_request(Api.FETCH, VERSIONS[Api.FETCH], _fetch_request(_BEYOND_THE_END, 0), on_response)
 
     def _release(self) -> None:
@@ -119,7 +112,9 @@ class MetadataObserver:
         self._timer = None
         self._next_server += 1
         server = self._servers[self._next_server % len(self._servers)]
-        self._link = NodeConnection(self._env, server, f"node-{self._node}", self._connection_closed, _RESPONSE_TIMEOUT)
+        self._link = NodeConnection(
+            self._env, server, f"node-{self._node}", self._connection_closed, timings.METADATA_FETCH_TIMEOUT
+        )
         self._leader_seen_at = self._env.now()
         self._fetch()
 
@@ -128,14 +123,14 @@ class MetadataObserver:
             log.info("lost the connection to the controller at %s:%d", *link.address)
             self._link = None
             self._restorer = None
-            self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._connect)
+            self._timer = self._env.call_at(self._env.now() + timings.METADATA_FETCH_BACKOFF, self._connect)
 
     def _positions(self) -> Message:
         return {"metadata_positions": self._stored + self.position.pack()}
 
     def _fetch(self) -> None:
         assert self._link is not None
-        request = _fetch_request(self.image.offset + 1, _WAIT // MILLISECOND) | self._positions()
+        request = _fetch_request(self.image.offset + 1, timings.METADATA_FETCH_WAIT // MILLISECOND) | self._positions()
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
     def _on_fetch(self, response: Message | None) -> None:
@@ -150,7 +145,7 @@ class MetadataObserver:
         now = self._env.now()
         if leader != NO_LEADER:
             self._leader_seen_at = now
-        elif now - self._leader_seen_at >= _LEADERLESS_MAX and len(self._servers) > 1:
+        elif now - self._leader_seen_at >= timings.LEADERLESS_MAX and len(self._servers) > 1:
             assert self._link is not None
             self._link.abort()
             return

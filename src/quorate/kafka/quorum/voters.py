@@ -6,7 +6,7 @@ The requests use Raft's terms. Here they apply to the controllers' Paxos group.
 from collections.abc import Callable
 
 from quorate.common.address import split_host_port
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
@@ -16,12 +16,12 @@ from quorate.kafka.log.meta_properties import id_from, id_text
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
 GROUP = 1
 DIRECTORY = "directory"
 """The key under which an added member stores the id of its metadata directory, next to its address."""
 _UNKNOWN = bytes(16)
-_TIMEOUT = 30 * SECOND
 _MEMBER_BITS = 16
 """The number of low bits of a ballot that identify the member."""
 
@@ -83,7 +83,7 @@ class QuorumApis:
             )
             callback(_error(ErrorCode.DUPLICATE_VOTER, text))
         else:
-            timeout = request["timeout_ms"] * MILLISECOND or _TIMEOUT
+            timeout = request["timeout_ms"] * MILLISECOND or CONTROLLER_TIMEOUT
             member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
             self._host.add_member(GROUP, member, timeout, _completion(callback))
 
@@ -101,7 +101,7 @@ class QuorumApis:
             text = f"Node {node} is also a broker, and gets its metadata only as a controller: stop it first."
             callback(_error(ErrorCode.INVALID_REQUEST, text))
         else:
-            host.remove_member(GROUP, member.sid, _TIMEOUT, _completion(callback))
+            host.remove_member(GROUP, member.sid, CONTROLLER_TIMEOUT, _completion(callback))
 
     def _resign(self, callback: ResponseCallback) -> None:
         """Hand over the leadership, because a leader cannot remove itself. The request is retried on the new leader."""

@@ -15,7 +15,7 @@ from logging import getLogger
 from typing import Final, Protocol
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.file_names import METADATA
@@ -29,13 +29,12 @@ from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.schema import ZERO_UUID
 from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.timings import CONTROLLER_TIMEOUT, FAILED_REQUEST_BACKOFF
 
 log = getLogger(__name__)
 
 Key = tuple[str, int]
 
-_TIMEOUT: Final = 30 * SECOND
-_RETRY_BACKOFF: Final = 1 * SECOND
 _REPLACED: Final = "its log directory was replaced or removed"
 _EPOCH_MARGIN: Final = 10_000
 """An allowance for leader epochs that have no records, but that clients and transaction markers may carry."""
@@ -257,11 +256,11 @@ class LogDirManager:
             if isinstance(response, KafkaError) or response["error_code"]:
                 self._unreported = {**unreported, **self._unreported}
                 env = self._replicas.env
-                env.call_at(env.now() + _RETRY_BACKOFF, self._schedule_report)
+                env.call_at(env.now() + FAILED_REQUEST_BACKOFF, self._schedule_report)
             elif self._unreported:
                 self._schedule_report()
 
-        self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, on_response, _TIMEOUT)
+        self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, on_response, CONTROLLER_TIMEOUT)
 
     # ---- moves
 

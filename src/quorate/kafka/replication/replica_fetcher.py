@@ -29,6 +29,7 @@ from quorate.kafka.protocol.replica_fetch import (
 from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
+from quorate.kafka.timings import FETCH_BACKOFF_MIN
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _IN_FLIGHT_MAX: Final = 2
-_BACKOFF_MIN: Final = 20 * MILLISECOND
 _PARTITIONS_PER_REQUEST: Final = 500
 """The maximum number of partitions in one request. The next request has the rest."""
 _NO_ERROR: Final = ErrorCode.NONE
@@ -195,7 +195,7 @@ class ReplicaFetcher:
     def _delay(self, key: Key, fetch_state: _PartitionFetchState) -> None:
         """Back off for this partition, because the leader would immediately give the same response."""
         fetch_state.delayed = True
-        fetch_state.backoff = min(max(2 * fetch_state.backoff, _BACKOFF_MIN), self._manager.backoff)
+        fetch_state.backoff = min(max(2 * fetch_state.backoff, FETCH_BACKOFF_MIN), self._manager.backoff)
         if fetch_state.position is not None:
             fetch_state.position = None
             self._forgotten[key] = None
@@ -368,7 +368,7 @@ class ReplicaFetcher:
 
     def _retry(self) -> None:
         if not self._stopped:
-            self._backoff = min(max(2 * self._backoff, _BACKOFF_MIN), self._manager.backoff)
+            self._backoff = min(max(2 * self._backoff, FETCH_BACKOFF_MIN), self._manager.backoff)
             self._timer = self._manager.env.call_at(self._manager.env.now() + self._backoff, self._reconnect)
 
     def _reconnect(self) -> None:

@@ -9,7 +9,7 @@ from itertools import islice
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.topic_configs import TopicSettings
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
@@ -23,10 +23,10 @@ from quorate.kafka.replication.contract import ProposeIsr
 from quorate.kafka.replication.log_dirs import LogDirManager
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
 log = getLogger(__name__)
 
-_ALTER_TIMEOUT = 30 * SECOND
 _SETTLE_POLL = 50 * MILLISECOND
 _PROPOSALS_PER_REQUEST = 500
 """The controller decides a request in one turn of its event loop."""
@@ -342,7 +342,7 @@ class ReplicaManager:
                 self.env.call_soon(self._send_alter_partition)
             self._on_alter_partition(proposals, response)
 
-        self._controllers.request(Api.ALTER_PARTITION, message, on_response, _ALTER_TIMEOUT)
+        self._controllers.request(Api.ALTER_PARTITION, message, on_response, CONTROLLER_TIMEOUT)
 
     def _on_alter_partition(
         self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, bool]], response: Message | KafkaError

@@ -11,14 +11,9 @@ A *rejoined* log was written under a history of the metadata that the operator h
 the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
 """
 
-from typing import Final
-
-from quorate.common.time_units import SECOND
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.replication.contract import BrokerEpochLookup, ReplicaLog
-
-TIMEOUT: Final = 5 * SECOND
-"""The time that a leader waits for absent replicas, unless it knows that it has lost records."""
+from quorate.kafka.timings import UNCLEAN_RECOVERY_TIMEOUT
 
 
 def rejoined_epoch(epoch: int) -> int:
@@ -38,7 +33,7 @@ class UncleanRecovery:
 
     def __init__(self, now: int, broker: int) -> None:
         self._broker = broker
-        self._deadline = now + TIMEOUT
+        self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT
         self._ends: dict[int, tuple[int, int, int]] = {}
         """The last leader epoch, the log end offset and the broker epoch of each follower."""
 
@@ -52,7 +47,7 @@ class UncleanRecovery:
         """Return the broker that should lead, which may be this one, or None while more followers must report.
 
         ``unclean`` is the topic's ``unclean.leader.election.enable``. With it, the wait is always limited by
-        ``TIMEOUT``.
+        ``UNCLEAN_RECOVERY_TIMEOUT``.
         """
         others = [replica for replica in state.replicas if replica != self._broker]
         ends = {

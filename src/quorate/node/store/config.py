@@ -65,7 +65,7 @@ from quorate.common.address import is_host_port, split_host_port
 from quorate.common.time_units import MILLISECOND
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
-from quorate.consensus.paxos.settings import default_heartbeat
+from quorate.consensus.paxos.settings import ELECTION_TIMEOUT, default_heartbeat
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.acl.resolver import load as load_access
 from quorate.consul.dns.settings import DnsSettings
@@ -111,7 +111,7 @@ class KvConfig(NamedTuple):
     accept_quorum: int = 0
     heartbeat_ms: int = 0
     """0 derives it from the election timeout."""
-    election_timeout_ms: int = 500
+    election_timeout_ms: int = ELECTION_TIMEOUT // MILLISECOND
     lease_ms: int = 0
     clock_error_ppm: int = 1000
     snapshot_mib: int = 64

@@ -13,7 +13,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.net.time_slicing import in_steps
 from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
@@ -23,16 +23,13 @@ from quorate.registry.state.members import Members
 from quorate.registry.state.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node, Record, node_key
 from quorate.registry.state.replica import CatalogReplica
 from quorate.registry.state.transaction import Transaction
+from quorate.registry.timings import ELECTION_GRACE, EXPIRY_RETRY_DELAY, OUTAGE, PRESERVED_INTERVAL
 
 log = logging.getLogger(__name__)
 
 EXPIRED: Final = "TTL expired"
 _AGENT_FAILED: Final = "Agent not live or unreachable"
 """Consul's output for a critical ``serfHealth``."""
-_ELECTION_GRACE: Final = 400 * MILLISECOND
-"""A new leader expires nothing for this time, in which the heartbeats that the election has delayed arrive."""
-_OUTAGE: Final = 2 * SECOND
-"""After this time without a leader, clients may have given up a heartbeat, so all TTLs start again."""
 _BACKOFF_LEASES: Final = 4
 """After an outage, a Eureka lease gets the outage's length in addition, but at most this many times its duration.
 
@@ -41,9 +38,6 @@ five leases, if a lease has two intervals or more.
 """
 _UNKNOWN_OUTAGE: Final = 1 << 62
 """A member cannot know how long the others had no leader before its start."""
-_RETRY_DELAY: Final = 200 * MILLISECOND
-_PRESERVED_INTERVAL: Final = 1 * SECOND
-"""The interval at which a lease that self-preservation keeps is checked again."""
 _IN_FLIGHT_MAX: Final = 500
 
 
@@ -187,7 +181,7 @@ class HealthMonitor:
 
         A pause only postpones the ``removals`` of critical instances. They may take days, and pauses recur.
         """
-        if outage >= _OUTAGE:
+        if outage >= OUTAGE:
             self._renew_all(outage, removals)
 
     def _forget(self, timeout: _Timeout) -> None:
@@ -207,7 +201,7 @@ class HealthMonitor:
         if since is not None:
             self._resumed(now - since)
         if service.leading:
-            self._grace_until = now + _ELECTION_GRACE
+            self._grace_until = now + ELECTION_GRACE
             self._env.call_at(self._grace_until, self._write_queued)
 
     # ---- expiry and removal
@@ -216,7 +210,7 @@ class HealthMonitor:
         check = self._check(timeout)
         is_lease = check is not None and check.remove_after_ms == 0
         if self._preservation is not None and is_lease and not self._preservation.may_end(timeout):
-            self._deadlines.set(timeout, self._env.now() + _PRESERVED_INTERVAL)
+            self._deadlines.set(timeout, self._env.now() + PRESERVED_INTERVAL)
         else:
             self._overdue.add(timeout)
             self._queue[timeout] = None
@@ -232,7 +226,7 @@ class HealthMonitor:
     def _written(self, timeout: _Timeout, error: str) -> None:
         self._in_flight -= 1
         if timeout in self._overdue:
-            self._deadlines.set(timeout, self._env.now() + _RETRY_DELAY)
+            self._deadlines.set(timeout, self._env.now() + EXPIRY_RETRY_DELAY)
         self._write_queued()
 
     def _end(self, timeout: _Timeout, transaction: Transaction) -> None:

@@ -7,22 +7,18 @@ registration, or a successor while that member is down. All members choose the s
 import logging
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
-from typing import Final
 
 from quorate.common.address import is_loopback
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.state.hosts import LOCALHOST, canonical_host
 from quorate.registry.state.records import Instance, Record
 from quorate.registry.state.replica import CatalogReplica
 from quorate.registry.state.rows import MEMBERS
 from quorate.registry.state.transaction import Transaction
+from quorate.registry.timings import MEMBER_FAILED_AFTER, MEMBER_POLL_INTERVAL
 
 log = logging.getLogger(__name__)
 
-_POLL_INTERVAL: Final = 500 * MILLISECOND
-_FAILED_AFTER: Final = 2 * SECOND
-"""The time without a connection to the leader after which other members take over a member's checks."""
 
 Reachable = Callable[[], Mapping[str, str]]
 """Returns this member and those to which it has a connection: the "host:port" of each one's HTTP API, by name."""
@@ -65,10 +61,10 @@ class Members:
             return
         env, reachable = self._replica.env, self._reachable()
         now = env.now()
-        self._timer = env.call_at(now + _POLL_INTERVAL, self.poll)
+        self._timer = env.call_at(now + MEMBER_POLL_INTERVAL, self.poll)
         self._missing_since = {name: self._missing_since.get(name, now) for name in self.alive if name not in reachable}
         arrived = {name: address for name, address in reachable.items() if self.alive.get(name) != address}
-        failed = [name for name, since in self._missing_since.items() if now - since >= _FAILED_AFTER]
+        failed = [name for name, since in self._missing_since.items() if now - since >= MEMBER_FAILED_AFTER]
 
         def plan(transaction: Transaction) -> None:
             for name, address in arrived.items():

@@ -38,14 +38,13 @@ from quorate.registry.state.rows import (
     split_row,
 )
 from quorate.registry.state.transaction import EditRejectedError, Transaction
+from quorate.registry.timings import CATCH_UP_TIMEOUT
 
 log = logging.getLogger(__name__)
 
 UNAVAILABLE: Final = "No cluster leader"
 """The change was not applied."""
 _CONFLICTING: Final = "the write was not applied, because it kept conflicting with other writes"
-_CATCH_UP_TIMEOUT: Final = 100 * MILLISECOND
-"""The time after which a member that lacks a committed entry asks the leader."""
 _CONTENDED_AFTER: Final = 3
 """The number of a transaction's conflicts after which the writers of its row take turns."""
 _PAUSE_MAX: Final = 100 * MILLISECOND
@@ -100,7 +99,7 @@ class CatalogReplica:
         self._waiting.append((revision, callback))
         if not self._polling:
             self._polling = True
-            self.env.call_at(self.env.now() + _CATCH_UP_TIMEOUT, self._poll)
+            self.env.call_at(self.env.now() + CATCH_UP_TIMEOUT, self._poll)
 
     def _poll(self) -> None:
         waiting, self._waiting, self._polling = self._waiting, [], False

@@ -7,12 +7,11 @@ hold non-UTF-8 bytes as surrogates, and ``encode("utf-8", "surrogateescape")`` r
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.agreement_state import AgreementState
+from quorate.sentinel.timings import DOWN_AFTER, FAILOVER_TIMEOUT
 
 PORT = 26379
-DOWN_AFTER = 30 * SECOND
-FAILOVER_TIMEOUT = 3 * MINUTE
 PARALLEL_SYNCS = 1
 STRICT_USER = "quorate-sentinel"
 """The auth-user of a strict master. A new leader closes this user's connections, so all sentinels must share it."""

@@ -14,15 +14,8 @@ from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.agreement_state import AgreementState
 from quorate.sentinel.config.directives import number, parse_bool, port
 from quorate.sentinel.config.identifiers import ID_LENGTH, canonical_ip, is_host, is_run_id
-from quorate.sentinel.config.model import (
-    DOWN_AFTER,
-    FAILOVER_TIMEOUT,
-    PARALLEL_SYNCS,
-    Address,
-    KnownSentinel,
-    MasterConfig,
-    SentinelConfig,
-)
+from quorate.sentinel.config.model import PARALLEL_SYNCS, Address, KnownSentinel, MasterConfig, SentinelConfig
+from quorate.sentinel.timings import DOWN_AFTER, FAILOVER_TIMEOUT
 
 _NUMBER_MAX = (1 << 63) - 1
 """The largest quorum or time. The commands accept no more, so every value that they save can be read again."""

@@ -25,8 +25,9 @@ from typing import Protocol
 from zlib import crc32
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
+from quorate.sentinel import timings
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
@@ -40,28 +41,10 @@ from quorate.sentinel.monitor.instances import (
 )
 from quorate.sentinel.monitor.services import Services
 
-SLOT = 40 * MILLISECOND
-"""The delay between two candidates. It exceeds the duration of a vote (two saves in sequence), and grows on slow
-disks.
-"""
 _DOUBLINGS_MAX = 5
-JITTER = 5 * MILLISECOND
-VOTE_TIMEOUT = 1 * SECOND
-"""The time for which a candidate waits for votes."""
-FORCED_VOTE_TIMEOUT = 500 * MILLISECOND
-REQUEST_LIFETIME = 15 * SECOND
-"""The time after SENTINEL FAILOVER in which a lost election is repeated."""
 EPOCH_LEAP = (1000, 100_000)
 RETRY_MIN, RETRY_MAX = 20, 300
 """The range of the delay before the next attempt after a lost election, in milliseconds."""
-VOTE_GRACE = 1 * SECOND
-"""The time for which a vote stays binding if its candidate is unreachable or reports no failover."""
-RECHECK_INTERVAL = 50 * MILLISECOND
-SETTLING_PERIOD = 10 * SECOND
-"""The time after a switch in which this sentinel does not vote against a new master that it sees as healthy.
-
-Redis Sentinel can consider the new master down, because it connects late and counts replies about the old master.
-"""
 
 
 class ElectionListener(Protocol):
@@ -114,9 +97,11 @@ class Election:
     def _start_delay(self) -> int:
         """Return the delay that lets the sentinels of lower rank go first."""
         slot = min(
-            max(SLOT, 3 * self._persistence.save_time) << min(self._master.lost_votes, _DOUBLINGS_MAX), VOTE_TIMEOUT
+            max(timings.CANDIDATE_SLOT, 3 * self._persistence.save_time)
+            << min(self._master.lost_votes, _DOUBLINGS_MAX),
+            timings.VOTE_TIMEOUT,
         )
-        return self._rank() * slot + int(JITTER * self._env.random.random())
+        return self._rank() * slot + int(timings.CANDIDATE_JITTER * self._env.random.random())
 
     def _rank(self) -> int:
         """Return the number of reachable sentinels that go before this one.
@@ -145,7 +130,7 @@ class Election:
         if until > now:
             self._start_at(until + self._start_delay())
         elif self._reachable() < self.votes_needed():
-            self._start_at(now + 2 * RECHECK_INTERVAL)
+            self._start_at(now + 2 * timings.RECHECK_INTERVAL)
         else:
             self._start(forced=False)
 
@@ -153,7 +138,7 @@ class Election:
         """Return the time until which another sentinel's failover blocks this one's. The caller must then recheck."""
         for sentinel in self._master.sentinels.values():
             if sentinel.leading_epoch > self._master.config_epoch and self._may_finish(sentinel, now):
-                return now + RECHECK_INTERVAL
+                return now + timings.RECHECK_INTERVAL
         return self._vote_binds_until(now)
 
     def _may_finish(self, leader: Sentinel, now: int) -> bool:
@@ -168,11 +153,11 @@ class Election:
             return 0
         chosen = master.sentinels.get(master.leader)
         if chosen is None or not chosen.link.usable or chosen.flags & S_DOWN:
-            return master.voted_at + VOTE_GRACE
+            return master.voted_at + timings.VOTE_GRACE
         if chosen.leading_epoch >= master.leader_epoch and self._may_finish(chosen, now):
-            return now + RECHECK_INTERVAL
+            return now + timings.RECHECK_INTERVAL
         if chosen.link.is_quorate:
-            return master.voted_at + VOTE_GRACE
+            return master.voted_at + timings.VOTE_GRACE
         return master.voted_at + self._parameters.election_timeout * MILLISECOND
 
     def _reachable(self) -> int:
@@ -187,7 +172,7 @@ class Election:
 
     def force(self) -> None:
         """Start the election for SENTINEL FAILOVER. Its votes only ensure that the epoch has no other leader."""
-        self._request_expires_at = self._env.now() + REQUEST_LIFETIME
+        self._request_expires_at = self._env.now() + timings.REQUEST_LIFETIME
         self._start(forced=True)
 
     def _start(self, forced: bool) -> None:
@@ -224,7 +209,10 @@ class Election:
 
     def _vote_timeout(self) -> int:
         timeout = min(self._parameters.election_timeout, self._master.config.failover_timeout_ms)
-        return min(FORCED_VOTE_TIMEOUT if self._master.flags & FORCE_FAILOVER else VOTE_TIMEOUT, timeout * MILLISECOND)
+        return min(
+            timings.FORCED_VOTE_TIMEOUT if self._master.flags & FORCE_FAILOVER else timings.VOTE_TIMEOUT,
+            timeout * MILLISECOND,
+        )
 
     def count(self) -> None:
         """Count the votes, and report the result if they decide the election."""
@@ -282,7 +270,7 @@ class Election:
         so does a vote for another candidate.
         """
         self._master.requesting_votes = False
-        delay = VOTE_GRACE + self._env.random.randint(RETRY_MAX, 2 * RETRY_MAX) * MILLISECOND
+        delay = timings.VOTE_GRACE + self._env.random.randint(RETRY_MAX, 2 * RETRY_MAX) * MILLISECOND
         self._state.step_at(self._env.now() + delay, self._repeat)
 
     def _repeat(self) -> None:
@@ -350,7 +338,7 @@ class Election:
         if (
             master.failover_state != NO_FAILOVER
             or not master.switched_at
-            or now - master.switched_at >= SETTLING_PERIOD
+            or now - master.switched_at >= timings.SETTLING_PERIOD
         ):
             return False
         since = master.link.ping_since

@@ -17,7 +17,8 @@ Differences from Redis Sentinel:
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
+from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -50,16 +51,8 @@ from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
-INFO_REFRESH_TIMEOUT = 200 * MILLISECOND
-"""The time that replicas have to report their offsets before one is selected."""
 POLL_MIN, POLL_MAX = 10, 1000
 """The range of the INFO interval while a change is expected, in milliseconds."""
-ANNOUNCE_WITHIN = 50 * MILLISECOND
-MANUAL_PROMOTION_TIMEOUT = 8 * SECOND
-"""The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
-RETRY_FIRST = 1 * SECOND
-FIRST_ATTEMPT_WINDOW = 2 * SECOND
-"""The time after ODOWN in which Redis Sentinel makes its first selection."""
 
 
 class Failover:
@@ -118,7 +111,7 @@ class Failover:
                 self._state.cancel_step()
                 then()
 
-        self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT, then)
+        self._state.step_at(self._env.now() + timings.INFO_REFRESH_TIMEOUT, then)
         timer = self._state.timer
         waiting = 1  # The extra count prevents completion before all requests are sent.
         master = self._master
@@ -141,7 +134,7 @@ class Failover:
         second_attempt_at = master.s_down_at + 2 * master.config.failover_timeout_ms * MILLISECOND
         if master.flags & FORCE_FAILOVER or now >= second_attempt_at:
             return found
-        first_attempt_at = master.o_down_at + FIRST_ATTEMPT_WINDOW
+        first_attempt_at = master.o_down_at + timings.FIRST_ATTEMPT_WINDOW
         present = [one for one in found if one.link.connected_since(first_attempt_at)]
         ready = [one for one in found if one in present or kept_running(one)]
         return ready if present or any(one.offset >= master.offset for one in ready) else []
@@ -289,7 +282,7 @@ class Failover:
         master = self._master
         manual = master.flags & FORCE_FAILOVER
         age = self._env.now() - master.failover_state_changed_at
-        if not self._state.timed_out() and not (manual and age > MANUAL_PROMOTION_TIMEOUT):
+        if not self._state.timed_out() and not (manual and age > timings.MANUAL_PROMOTION_TIMEOUT):
             return False
         if manual:
             self._switchover.give_up(f"{replica.address} did not become a master")
@@ -424,7 +417,7 @@ class Failover:
                     self._reconfigure(replica, "+slave-reconf-sent-be")
             self.finish()
         else:
-            announce_at = master.failover_state_changed_at + ANNOUNCE_WITHIN
+            announce_at = master.failover_state_changed_at + timings.ANNOUNCE_WITHIN
             if not master.switched and now >= announce_at:
                 self._announce()
             delay = POLL_MAX
@@ -485,7 +478,8 @@ class Failover:
         self._state.clear()
         if retry_ms is None:
             retry_ms = min(
-                RETRY_FIRST // MILLISECOND << min(master.attempts, 20), 2 * master.config.failover_timeout_ms
+                timings.FAILOVER_RETRY_FIRST // MILLISECOND << min(master.attempts, 20),
+                2 * master.config.failover_timeout_ms,
             )
             master.attempts += 1
         master.retry_at = self._env.now() + retry_ms * MILLISECOND

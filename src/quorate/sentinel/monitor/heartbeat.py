@@ -12,7 +12,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.failure_detector import SdownDetector, SdownListener
 from quorate.sentinel.monitor.instances import (
@@ -29,11 +29,8 @@ from quorate.sentinel.monitor.instances import (
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX, Link
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.resp import Value
+from quorate.sentinel.timings import INFO_PERIOD_FAST, PING_PERIOD_MIN, RECONNECT_DELAY_MIN
 
-RECONNECT_DELAY_MIN = 20 * MILLISECOND
-PING_PERIOD_MIN = 25 * MILLISECOND
-INFO_PERIOD_FAST = 1 * SECOND
-"""The INFO period of a replica that has lost its master or whose master is failing."""
 TIMER_LAG_MAX = 10 * MILLISECOND
 """The lag beyond which a timer may have been delayed together with the replies that it checks for."""
 BATCH_LINKS = 16

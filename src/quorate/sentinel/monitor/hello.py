@@ -6,15 +6,12 @@ and the other sentinels. The configuration with the highest epoch wins everywher
 """
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import master_of
 from quorate.sentinel.monitor.instances import Instance, Master
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.protocol.resp import ReplyError, Value
-
-RETRY_DELAY = 200 * MILLISECOND
-"""The delay before the next hello after one was lost or rejected, for example by a server that is loading its data."""
+from quorate.sentinel.timings import HELLO_RETRY_DELAY
 
 
 class HelloPublisher:
@@ -48,7 +45,7 @@ class HelloPublisher:
 
         def on_reply(reply: Value) -> None:
             if isinstance(reply, ReplyError):
-                link.hello_due = min(link.hello_due, self._env.now() + RETRY_DELAY)
+                link.hello_due = min(link.hello_due, self._env.now() + HELLO_RETRY_DELAY)
 
         if instance.carries_hellos:
             link.publish(on_reply, text)

@@ -18,10 +18,10 @@ from collections.abc import Mapping
 from functools import partial
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
+from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE
-from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
@@ -47,16 +47,8 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
 
-LOADING_INFO_PERIOD = 200 * MILLISECOND
-"""The INFO period of a server that is still loading its data."""
-SWITCH_WINDOW = 1 * SECOND
-"""A server that connects later than this after a switch did not take part in it."""
-FENCE_DURATION_MAX = 3 * SECOND
-"""The time within which a leader that has detached a server has finished or aborted."""
 CONVERT_AFTER = 4
 """The publish-periods for which a replica may report the master role before it is converted."""
-CONVERT_RETRY_FIRST = 100 * MILLISECOND
-"""The delay before a rejected demotion is repeated. It doubles each time, up to the info-period."""
 
 
 class InfoHandler:
@@ -97,11 +89,12 @@ class InfoHandler:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
                 syncing = not has_synced(instance) and not instance.master.flags & S_DOWN
                 self._heartbeat.request_info_in(
-                    instance, LOADING_INFO_PERIOD // MILLISECOND if syncing else INFO_PERIOD_FAST // MILLISECOND
+                    instance,
+                    timings.LOADING_INFO_PERIOD // MILLISECOND if syncing else timings.INFO_PERIOD_FAST // MILLISECOND,
                 )
             if instance.stranger:
                 # If the operator attaches it, only an INFO from before the master's failure can show that.
-                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST // MILLISECOND)
+                self._heartbeat.request_info_in(instance, timings.INFO_PERIOD_FAST // MILLISECOND)
             elif instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._track_replicas(instance.master, info)
@@ -116,7 +109,7 @@ class InfoHandler:
             return
         if info.loading:
             self._heartbeat.request_info_in(
-                instance, LOADING_INFO_PERIOD // MILLISECOND
+                instance, timings.LOADING_INFO_PERIOD // MILLISECOND
             )  # A loading server rejects SLAVEOF.
         elif isinstance(instance, RedisReplica) and not instance.stranger:
             if info.role == MASTER:
@@ -197,7 +190,8 @@ class InfoHandler:
                 return
             if error is not None:
                 delay = min(
-                    CONVERT_RETRY_FIRST // MILLISECOND << min(replica.rejections, 20), self._parameters.info_period
+                    timings.CONVERT_RETRY_FIRST // MILLISECOND << min(replica.rejections, 20),
+                    self._parameters.info_period,
                 )
                 replica.rejections += 1
                 replica.convert_at = self._env.now() + delay * MILLISECOND
@@ -241,7 +235,7 @@ class InfoHandler:
 
     def _may_repair(self, replica: RedisReplica, now: int) -> bool:
         """Return whether a server with a wrong role or master may be repaired. It is polled often until it is."""
-        self._heartbeat.request_info_in(replica, INFO_PERIOD_FAST // MILLISECOND)
+        self._heartbeat.request_info_in(replica, timings.INFO_PERIOD_FAST // MILLISECOND)
         return self._master_looks_sane(replica.master, now) and self._guard.may_reconfigure(replica)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:
@@ -250,14 +244,14 @@ class InfoHandler:
         The leader reconfigures the replicas that were connected.
         """
         connected_at = now - replica.link.commands_age_ms() * MILLISECOND
-        away = connected_at > master.switched_at + SWITCH_WINDOW
+        away = connected_at > master.switched_at + timings.SWITCH_WINDOW
         return away and master.former_address is not None and replica.follows(master.former_address, self._resolver)
 
     def _left_fenced(self, replica: RedisReplica, now: int) -> bool:
         """Return whether a leader detached the server and then stopped."""
         return (
             replica.follows(replicaof.FENCE_ADDRESS, self._resolver)
-            and now - replica.conf_changed_at > FENCE_DURATION_MAX
+            and now - replica.conf_changed_at > timings.FENCE_DURATION_MAX
         )
 
     def _confirmed(self, master: Master, replica: RedisReplica) -> bool:
@@ -279,7 +273,7 @@ def _just_replaced(replica: RedisReplica, now: int) -> bool:
     master = replica.master
     # Between the promotion and the switch, ``former_address`` still belongs to the failover before.
     switched = master.switched_at >= master.forced_at
-    return switched and replica.address == master.former_address and 0 < master.forced_at > now - SWITCH_WINDOW
+    return switched and replica.address == master.former_address and 0 < master.forced_at > now - timings.SWITCH_WINDOW
 
 
 def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:

@@ -18,19 +18,15 @@ failover is in progress, and wait.
 from typing import Protocol
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Master, Sentinel
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.resp import Value
+from quorate.sentinel.timings import EAGER_FOR, QUERY_INTERVAL_EAGER, QUERY_INTERVAL_MIN
 
-QUERY_INTERVAL_MIN = 10 * MILLISECOND
-"""The delay before the second round of queries. It doubles with each round."""
-QUERY_INTERVAL_EAGER = 100 * MILLISECOND
-"""The longest interval while a failover may start at any moment."""
-EAGER_FOR = 10 * SECOND
 REPLY_VALIDITY = 5
 """The number of ask-periods after which a reply expires."""
 

@@ -23,7 +23,7 @@ acknowledge once a second, and it needs permissions that minimal ACLs lack.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -43,22 +43,13 @@ from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.timings import HELLO_PROPAGATION, PAUSE_MAX, RECONNECT_TIMEOUT, REPEAT_WINDOW, REPLY_TIMEOUT
 
 log = getLogger(__name__)
 
 PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
 """The ways of handing over, as the log describes them."""
-PAUSE_MAX = 5 * SECOND
-"""The longest wait of writes for a lagging replica. Half of down-after-milliseconds applies if that is shorter."""
-REPLY_TIMEOUT = 2 * SECOND
-"""The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
-RECONNECT_TIMEOUT = 200 * MILLISECOND
-"""The longest wait for a connection that closed during the handover."""
-REPEAT_WINDOW = 2 * SECOND
-"""The time after a switch in which a request may repeat the last one. Redis Sentinel is still busy with that one."""
-HELLO_PROPAGATION = 5 * MILLISECOND
-"""The delay before the old master's clients are closed. The other sentinels know the new master by then."""
 POLL_INTERVAL = 2 * MILLISECOND
 RELEASE_TRIES = 200
 

@@ -14,14 +14,15 @@ from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.protocol.commit import DECISION_TIMEOUT, EnlistedBranch, decide, finish_once
+from quorate.transactions.protocol.commit import EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.incarnations import may_have_forgotten, why_doubtful
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
-from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT, ROUNDS
+from quorate.transactions.protocol.recovery import ROUNDS
 from quorate.transactions.protocol.terms import OrphanCheck
+from quorate.transactions.protocol.timings import DECISION_TIMEOUT, SWEEP_TIMEOUT
 
 if TYPE_CHECKING:
     from quorate.transactions.participants.kafka.entries import IdEntry
@@ -142,7 +143,7 @@ class Operator:
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
         results = yield from gather(
-            [self._branch_status(name, gtid, record, locks) for name in names], REQUEST_TIMEOUT / SECOND
+            [self._branch_status(name, gtid, record, locks) for name in names], SWEEP_TIMEOUT / SECOND
         )
         for name, result in zip(names, results, strict=True):
             if not isinstance(result, Failed):
@@ -300,7 +301,7 @@ class Operator:
             *self.participants,
             *[b.participant for b in record.branches if b.participant not in self.participants],
         ]
-        results = yield from gather([self._end(name, record) for name in names], REQUEST_TIMEOUT / SECOND)
+        results = yield from gather([self._end(name, record) for name in names], SWEEP_TIMEOUT / SECOND)
         for name, result in zip(names, results, strict=True):
             if isinstance(result, Failed):
                 report.waiting[name] = str(result.error) or type(result.error).__name__

@@ -21,7 +21,7 @@ from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Listed, Outcome, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
-from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT as SWEEP_REQUEST_TIMEOUT
+from quorate.transactions.protocol.timings import SWEEP_TIMEOUT
 
 log = logging.getLogger("quorate.transactions")
 
@@ -98,7 +98,7 @@ class LossCheck:
         if not missing:
             return []
         # This completes the commits that MariaDB lists as prepared after a crash.
-        yield from with_timeout(SWEEP_REQUEST_TIMEOUT / SECOND, self._log.last_resource.recover())
+        yield from with_timeout(SWEEP_TIMEOUT / SECOND, self._log.last_resource.recover())
         missing = yield from self._log.not_committed(missing)
         # The horizon is read afterwards, so that it covers every record that was deleted.
         horizon = yield from self._log.horizon()
@@ -140,9 +140,7 @@ class LossCheck:
         if before == incarnation and others.keys() <= set(server.compared):
             return {}
         since = max(server.created, (yield from self._log.horizon()))
-        results = yield from gather(
-            [self._evidence(one, since) for one in others.values()], SWEEP_REQUEST_TIMEOUT / SECOND
-        )
+        results = yield from gather([self._evidence(one, since) for one in others.values()], SWEEP_TIMEOUT / SECOND)
         named = dict(zip(others, results, strict=True))
         if failed := {name: describe([one.error]) for name, one in named.items() if isinstance(one, Failed)}:
             return failed

@@ -53,6 +53,7 @@ from quorate.transactions.participants.postgres_setup import INCARNATION, Postgr
 from quorate.transactions.participants.postgres_witnesses import PostgresWitnesses
 from quorate.transactions.protocol.flow import Flow, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
+from quorate.transactions.protocol.timings import FENCE_TIMEOUT
 
 _NO_SUCH_OBJECT = "42704"
 _NOT_ALLOWED = "42501"
@@ -133,7 +134,6 @@ STATEMENT_MAX = 200
 _LOCK_TAG = (
     "locktype", "database", "relation", "page", "tuple", "virtualxid", "transactionid", "classid", "objid", "objsubid",
 )  # fmt: skip
-FENCE_TIMEOUT = 5 * SECOND
 DIRECT_TIMEOUT = 2 * SECOND
 """The wait for the direct address. It is shorter than the first attempt of ``commit.finish``, to leave it time."""
 _POLL_INTERVAL = 10 * MILLISECOND

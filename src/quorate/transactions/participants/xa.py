@@ -40,6 +40,7 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
+from quorate.transactions.protocol.timings import FENCE_TIMEOUT
 
 FORMAT = 0x51524154
 """The format id of Quorate's xids: "QRAT"."""
@@ -56,7 +57,6 @@ _NOT_INSERTED = ("1142", "1143", "1399", NO_SUCH_TABLE)
 _NOT_UNDERSTOOD = ("1064", "1305", "1370")
 _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
-FENCE_TIMEOUT = 5 * SECOND
 BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
 """The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
 CLOCK_SKEW_MAX = 1 * MINUTE

@@ -26,7 +26,7 @@ after it.
 from collections.abc import Sequence
 from typing import Any
 
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import SECOND
 from quorate.transactions.errors import (
     AbortedError,
     BranchEndedError,
@@ -45,21 +45,16 @@ from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invok
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.terms import TermLostError, Terms
+from quorate.transactions.protocol.timings import (
+    APPLY_TIMEOUT,
+    DECISION_TIMEOUT,
+    OUTCOME_RETENTION,
+    RETRY_BACKOFF,
+    RETRY_BACKOFF_MAX,
+    ROLLBACK_TIMEOUT,
+)
 
-ROLLBACK_TIMEOUT = 5 * SECOND
-"""The time limit for rolling back branches. Recovery handles those that are not reached."""
-DECISION_TIMEOUT = 5 * SECOND
-"""The time after the deadline for finding out whether a decision was written."""
-APPLY_TIMEOUT = 5 * SECOND
-"""The time after the deadline for committing the branches."""
-OUTCOME_RETENTION = 1 * MINUTE
-"""The time after the deadline for which participants keep the outcome of a transaction without a record.
-
-See ``participants.xa.ALONE_RETENTION``.
-"""
 _FORGOTTEN = "it was decided, and the decision is forgotten already"
-_RETRY_BACKOFF = 20 * MILLISECOND
-_RETRY_BACKOFF_MAX = 500 * MILLISECOND
 
 
 class EnlistedBranch:
@@ -285,7 +280,7 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
 
 def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
     """Query the branch's outcome until it is known, or until the time ``until``."""
-    pause = _RETRY_BACKOFF / SECOND
+    pause = RETRY_BACKOFF / SECOND
     while True:
         try:
             found = yield from with_timeout(until - (yield from now()), confirmed_outcome(part))
@@ -296,7 +291,7 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
         if (yield from now()) + pause > until:
             return found
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
+        pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 
 
 def confirmed_outcome(part: EnlistedBranch) -> Flow[Outcome]:
@@ -360,7 +355,7 @@ def prepare(
 
 def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
     """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or ""."""
-    pause = _RETRY_BACKOFF / SECOND
+    pause = RETRY_BACKOFF / SECOND
     while True:
         try:
             yield from terms.extend(gtid)
@@ -372,7 +367,7 @@ def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
         else:
             return ""
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
+        pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 
 
 def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
@@ -410,7 +405,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
         InDoubtError: It is unknown whether the decision was written.
         VotedNoError: A COMMIT should not be tried again. It may have been written, or may still be.
     """
-    pause = _RETRY_BACKOFF / SECOND
+    pause = RETRY_BACKOFF / SECOND
     maybe_sent = False
     while True:
         try:
@@ -429,7 +424,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
                 raise InDoubtError(record.gtid.text, _FORGOTTEN)
             return stored
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
+        pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 
 
 def abort(parts: Sequence[EnlistedBranch]) -> Flow[list[Done[Any] | Failed]]:
@@ -555,7 +550,7 @@ def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) ->
 
 def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outcome]:
     """Apply the decision to one branch, retrying until ``until``. Return its outcome, or raise the last error."""
-    pause = _RETRY_BACKOFF / SECOND
+    pause = RETRY_BACKOFF / SECOND
     while True:
         # Use half the time, so that an unresponsive connection leaves time to try another.
         left = (until - (yield from now())) / 2
@@ -565,7 +560,7 @@ def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outco
             if (yield from now()) + pause > until:
                 raise
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_BACKOFF_MAX / SECOND)
+        pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 
 
 def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:

@@ -19,10 +19,10 @@ from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Regist
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Listed, Outcome, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
+from quorate.transactions.protocol.timings import SWEEP_TIMEOUT
 
 OWNER, NAME = "quorate-servers", "incarnations"
 DOUBTFUL = "may have been restored or replaced since its decision was deleted"
-REQUEST_TIMEOUT = 30 * SECOND
 CHECK_TIMEOUT = 10 * SECOND
 """The time after which a sweep leaves the remaining pages of a check to the next sweep."""
 _MARGIN = 2 * MILLISECOND
@@ -100,7 +100,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
     # The register is read first, so that a slow sweep cannot store an outdated incarnation.
     version, servers = yield from _read(log)
     changed = False
-    results = yield from gather([_incarnation(one) for one in queried], REQUEST_TIMEOUT / SECOND)
+    results = yield from gather([_incarnation(one) for one in queried], SWEEP_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
             unreachable[participant.name] = _reason(result.error)
@@ -143,7 +143,7 @@ def _check(
         if branch is None or record.decision is not Decision.COMMIT or name in record.heuristic:
             continue
         request = invoke(f"sweep {name}: outcome", participant, participant.outcome, branch)
-        outcome = yield from with_timeout(REQUEST_TIMEOUT / SECOND, request)
+        outcome = yield from with_timeout(SWEEP_TIMEOUT / SECOND, request)
         if outcome is Outcome.ABORTED:
             missing.append(record)
         elif outcome is Outcome.UNKNOWN and record.done:
@@ -179,7 +179,7 @@ def deletable(
     # Only a coordinator that has a participant can tell whether it still needs a decision.
     absent = servers.keys() - participants.keys()
     found = [record for record in records if not any(branch.participant in absent for branch in record.branches)]
-    results = yield from gather([_confirmed(one) for one in queried], REQUEST_TIMEOUT / SECOND)
+    results = yield from gather([_confirmed(one) for one in queried], SWEEP_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
             unreachable[participant.name] = f"its commits are not confirmed by its replica: {_reason(result.error)}"

@@ -19,7 +19,7 @@ records are kept. A wrong clock makes transactions abort early or late, but cann
 
 from collections.abc import Callable, Container, Mapping, Sequence
 
-from quorate.common.time_units import DAY, MINUTE, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.gtid import Gtid
@@ -37,23 +37,11 @@ from quorate.transactions.protocol.participant import (
 )
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.terms import UNKNOWN_TERM, OrphanCheck
+from quorate.transactions.protocol.timings import AHEAD_MAX, RESOLVED_RETENTION, RETENTION, SWEEP_TIMEOUT, UNKNOWN_AFTER
 
-RETENTION = 1 * MINUTE
-"""The time after its deadline for which a finished decision is kept."""
-RESOLVED_RETENTION = 7 * DAY
-"""The time for which a decision is kept after an operator has acknowledged its heuristic outcome."""
-REQUEST_TIMEOUT = 30 * SECOND
-"""The time limit for one participant's part of a sweep."""
 ROUNDS = 3
 _FIRST_PAGE = 32
 """The number of settled records that a sweep reads if none of them is old."""
-UNKNOWN_AFTER = 1 * MINUTE
-"""The time after its deadline for which a participant may be unsure of an outcome, such as while a session ends."""
-AHEAD_MAX = 1 * MINUTE
-"""A transaction that began more than this far in the future had a wrong clock.
-
-It counts as overdue, or it would stay prepared until that time.
-"""
 
 
 class SweepReport:
@@ -118,7 +106,7 @@ def sweep(
     orphans = OrphanCheck(participants, log)
     results = yield from gather(
         [_sweep_one(one, log, space, by, known, report, released, orphans) for one in participants.values()],
-        REQUEST_TIMEOUT / SECOND,
+        SWEEP_TIMEOUT / SECOND,
     )
     listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
@@ -398,7 +386,7 @@ def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     """Return the branch's outcome, or None if the query fails."""
     (result,) = yield from gather(
         [invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch)],
-        REQUEST_TIMEOUT / SECOND,
+        SWEEP_TIMEOUT / SECOND,
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
@@ -444,7 +432,7 @@ def _forget(
     for participant in tidying:
         (tidied,) = yield from gather(
             [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)],
-            REQUEST_TIMEOUT / SECOND,
+            SWEEP_TIMEOUT / SECOND,
         )
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__

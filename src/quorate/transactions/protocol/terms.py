@@ -16,23 +16,19 @@ It looks exactly like the log of a coordinator that crashed. Only a participant 
 import json
 from collections.abc import Callable, Mapping
 
-from quorate.common.time_units import HOUR, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.gtid import Gtid, new_term
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, Register
 from quorate.transactions.protocol.flow import Done, Flow, gather, invoke
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant
 from quorate.transactions.protocol.records import DecisionRecord
+from quorate.transactions.protocol.timings import QUERY_TIMEOUT, TERM_EXTENSION, TERM_IDLE_TIMEOUT
 
 OWNER = "quorate-terms"
 """The participant name under which the registers are stored. A register has the terms that begin with its name."""
-TERM_EXTENSION = 5 * SECOND
-IDLE_TIMEOUT = 1 * HOUR
-"""The time after which an unused term is given up, because newer ones may have displaced it from its register."""
 TERMS_PER_REGISTER = 32
 """With 1,024 registers, a log keeps about the last 32,000 terms."""
-QUERY_TIMEOUT = 5 * SECOND
-"""The time limit for asking the participants whether they have committed an undecided transaction."""
 UNKNOWN_TERM = "it belongs to another decision log, or to a newer copy of this one"
 _NAME_LENGTH = 2
 
@@ -71,7 +67,7 @@ class Terms:
         """Return the term for a transaction that begins at ``time``."""
         end = self._ends[self._current]
         # After the clock was set back, the term would cover a long time without a write.
-        if end and not end - 2 * TERM_EXTENSION / SECOND < time < end + IDLE_TIMEOUT / SECOND:
+        if end and not end - 2 * TERM_EXTENSION / SECOND < time < end + TERM_IDLE_TIMEOUT / SECOND:
             self._begin()
         return self._current
 

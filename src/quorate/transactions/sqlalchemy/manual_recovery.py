@@ -17,12 +17,12 @@ from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol.commit import DECISION_TIMEOUT, decide
+from quorate.transactions.protocol.commit import decide
 from quorate.transactions.protocol.flow import Flow, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import REQUEST_TIMEOUT
 from quorate.transactions.protocol.terms import knows
+from quorate.transactions.protocol.timings import DECISION_TIMEOUT, SWEEP_TIMEOUT
 
 REASON = "decided by hand, through SQLAlchemy"
 
@@ -34,7 +34,7 @@ def _wait(found: Any) -> Any:
 def prepared(coordinator: Any, participant: Participant) -> list[str]:
     """Return the xids of the participant's prepared branches in the coordinator's space."""
     request = invoke(f"{participant.name}: recover", participant, participant.recover)
-    listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_TIMEOUT / SECOND, request)))
+    listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(SWEEP_TIMEOUT / SECOND, request)))
     space = coordinator.engine.space
     return [one.name for one in listed if one.branch is not None and one.branch.gtid.space == space]
 
@@ -78,6 +78,6 @@ def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
     found: list[Branch] = []
     for participant in engine.participants.values():
         request = invoke(f"{participant.name}: recover", participant, participant.recover)
-        listed: Sequence[Prepared] = yield from with_timeout(REQUEST_TIMEOUT / SECOND, request)
+        listed: Sequence[Prepared] = yield from with_timeout(SWEEP_TIMEOUT / SECOND, request)
         found += [one.branch for one in listed if one.branch is not None and one.branch.gtid == gtid]
     return found

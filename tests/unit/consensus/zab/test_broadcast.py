@@ -24,8 +24,9 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE, CONNECT_RETRY_MAX
+from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE
 from quorate.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
+from quorate.consensus.zab.timings import LEADER_REDIAL_MAX
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 
@@ -365,7 +366,7 @@ def test_follower_abandons_unreachable_leader_quickly() -> None:
         solo.peer.dial_failed(solo.now)
         solo.drain()
         if solo.role.state == State.FOLLOWING:
-            solo.tick(CONNECT_RETRY_MAX)
+            solo.tick(LEADER_REDIAL_MAX)
     assert solo.role.state == State.LOOKING
 
 
@@ -375,7 +376,7 @@ def test_follower_redials_leader_that_is_not_ready() -> None:
     for attempt in range(2, CONNECT_ATTEMPTS + 1):
         solo.peer.disconnected(solo.now, -attempt + 1)
         solo.drain()
-        solo.tick(CONNECT_RETRY_MAX)
+        solo.tick(LEADER_REDIAL_MAX)
         assert len(solo.dialled) == attempt
         solo.peer.connected(solo.now, -attempt)
         solo.drain()

@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entry, zxid
 
-from quorate.consensus.zab.election import RESEND_MIN
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
@@ -21,7 +20,7 @@ from quorate.consensus.zab.messages import (
     Vote,
     first_zxid,
 )
-from quorate.consensus.zab.peer import CONNECT_RETRY, Peer
+from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import (
     Append,
     InstallSnapshot,
@@ -33,6 +32,7 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
     write_state,
 )
+from quorate.consensus.zab.timings import REDIAL_MIN, RESEND_MIN
 from quorate.errors import LocalProtocolError
 
 LEADER = Vote(3, 5, 0)
@@ -73,8 +73,8 @@ def test_member_that_closes_the_link_before_leaderinfo_is_dialled_again_after_a_
     solo.peer.connected(solo.now, -1)
     solo.disconnect(-1)
     solo.receive(-1, LeaderInfo(1))
-    assert (solo.peer.deadline(), solo.take(-1)) == (TICK + CONNECT_RETRY, [])
-    solo.tick(CONNECT_RETRY)
+    assert (solo.peer.deadline(), solo.take(-1)) == (TICK + REDIAL_MIN, [])
+    solo.tick(REDIAL_MIN)
     assert solo.dialled == [3, 3]
 
 
@@ -84,7 +84,7 @@ def test_each_leader_gets_the_same_dials_and_the_last_failure_starts_the_electio
     assert (first, len(solo.dialled)) == (second, 24)
     dialling(solo).reach()
     solo.peer.dial_failed(solo.now)
-    solo.tick(CONNECT_RETRY)
+    solo.tick(REDIAL_MIN)
     solo.peer.dial_failed(solo.now)
     assert solo.peer.reason == "the leader cannot be reached"
 
@@ -160,7 +160,7 @@ PROPOSING: list[Step] = [Solo.lead, lambda solo: solo.inform(-1, 1), lambda solo
 FOLLOWING: list[Step] = [
     dialling,
     lambda solo: solo.peer.dial_failed(solo.now),
-    lambda solo: solo.tick(CONNECT_RETRY),
+    lambda solo: solo.tick(REDIAL_MIN),
     lambda solo: solo.peer.connected(solo.now, -1),
     lambda solo: solo.receive(-1, LeaderInfo(1)),
     Solo.persist,

@@ -7,7 +7,6 @@ from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo,
 
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address, Configuration
-from quorate.consensus.zab.election import FINALIZE_WAIT
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
@@ -34,6 +33,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     ZabSettings,
 )
+from quorate.consensus.zab.timings import FINALIZE_WAIT
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 OLD = configuration_of((1, 2, 3), version=zxid(1, 1))

@@ -7,9 +7,9 @@ from tests.support.fake_connection import Line
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.election import RESEND_MAX
 from quorate.consensus.zab.election_links import ElectionLinks
 from quorate.consensus.zab.messages import Notification, State, Vote
+from quorate.consensus.zab.timings import RESEND_MAX
 from quorate.consensus.zab.wire import encode_notification
 
 RESEND_MS = RESEND_MAX // MILLISECOND

@@ -23,7 +23,6 @@ from quorate.consensus.zab.messages import (
     Vote,
     first_zxid,
 )
-from quorate.consensus.zab.peer import CONNECT_RETRY_MAX
 from quorate.consensus.zab.replica import (
     Adopt,
     Append,
@@ -33,6 +32,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     Truncate,
 )
+from quorate.consensus.zab.timings import LEADER_REDIAL_MAX
 from quorate.errors import RemoteProtocolError
 
 NEWLEADER_ACK = Acks(first_zxid(7), first_zxid(7))
@@ -193,7 +193,7 @@ def test_observer_backs_off_after_it_has_rejected_an_older_epoch() -> None:
     for sid, state in ((2, State.FOLLOWING), (3, State.LEADING)):
         solo.receive(sid, Notification(state, Vote(3, zxid(1, 2), 7), 1))
     assert solo.dialled == [3]
-    solo.tick(CONNECT_RETRY_MAX)
+    solo.tick(LEADER_REDIAL_MAX)
     assert solo.dialled == [3, 3]
 
 
@@ -204,7 +204,7 @@ def test_learner_backs_off_after_it_has_rejected_a_packet() -> None:
     solo.peer.disconnected(solo.now, -1)
     leading = Notification(State.LEADING, Vote(3, zxid(1, 2), 7), 1)
     solo.receive(3, leading)
-    solo.tick(CONNECT_RETRY_MAX - 1)
+    solo.tick(LEADER_REDIAL_MAX - 1)
     assert solo.dialled == [3]
     solo.tick(1)
     assert solo.dialled == [3, 3]

@@ -1,8 +1,9 @@
 """Tests for the grace period of a disconnected broker, which grows after a live broker was wrongly fenced."""
 
 from quorate.common.time_units import MILLISECOND, MINUTE
-from quorate.kafka.controller.broker_heartbeats import GRACE, BrokerHeartbeatManager
+from quorate.kafka.controller.broker_heartbeats import BrokerHeartbeatManager
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage
+from quorate.kafka.timings import RECONNECT_GRACE
 
 
 def make_image() -> MetadataImage:
@@ -22,17 +23,19 @@ def grace_period(sessions: BrokerHeartbeatManager, now: int, image: MetadataImag
 def test_grace_period_grows_after_a_live_broker_was_fenced() -> None:
     image, sessions = make_image(), BrokerHeartbeatManager(9_000 * MILLISECOND)
     now = 10 * MINUTE
-    assert grace_period(sessions, now, image, 1) == GRACE
+    assert grace_period(sessions, now, image, 1) == RECONNECT_GRACE
     for times in (2, 4, 8, 8):
         sessions.fenced(1)
-        assert grace_period(sessions, now, image, 1) == times * GRACE
+        assert grace_period(sessions, now, image, 1) == times * RECONNECT_GRACE
     sessions.fenced(1)
     sessions.touch(now, 1, new=True)
-    assert grace_period(sessions, now + MINUTE, image, 1) == GRACE, "the grace period must reset after a quiet minute"
+    assert grace_period(sessions, now + MINUTE, image, 1) == RECONNECT_GRACE, (
+        "the grace period must reset after a quiet minute"
+    )
 
 
 def test_restart_of_a_dead_broker_keeps_the_grace_period() -> None:
     image, sessions = make_image(), BrokerHeartbeatManager(9_000 * MILLISECOND)
     sessions.fenced(1)
     sessions.touch(0, 1, new=True)
-    assert grace_period(sessions, 0, image, 1) == GRACE
+    assert grace_period(sessions, 0, image, 1) == RECONNECT_GRACE

@@ -8,11 +8,11 @@ from tests.unit.kafka.controller.metadata_bench import registration, settings
 
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.terms import TermHistory
-from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import ControllerSettings, QuorumController
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import RECONNECT_GRACE
 
 
 class Log:
@@ -182,7 +182,7 @@ def test_disconnected_broker_is_fenced_early_unless_it_heartbeats() -> None:
     bench.service.dropped(1)
     bench.service.dropped(2)
     bench.heartbeat(1, first)
-    bench.advance(GRACE // MILLISECOND)
+    bench.advance(RECONNECT_GRACE // MILLISECOND)
     assert bench.fenced(2)
     assert not bench.fenced(1)
 
@@ -194,7 +194,7 @@ def test_new_leader_renews_sessions_except_for_absent_brokers() -> None:
     assert not bench.fenced(1)
     bench.absent.add(2)
     bench.lead()
-    bench.advance(GRACE // MILLISECOND)
+    bench.advance(RECONNECT_GRACE // MILLISECOND)
     assert bench.fenced(2)
     bench.advance(8_000)
     assert not bench.fenced(1)

@@ -11,7 +11,8 @@ from quorate.kafka.controller import alter_partition
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 from quorate.kafka.replication.contract import FetchPosition, FollowerAction, HighWatermark, Poll, Recovered
-from quorate.kafka.replication.unclean_recovery import TIMEOUT, rejoined_epoch
+from quorate.kafka.replication.unclean_recovery import rejoined_epoch
+from quorate.kafka.timings import UNCLEAN_RECOVERY_TIMEOUT
 
 # ---- the controller
 
@@ -347,10 +348,10 @@ def test_follower_without_the_committed_records_never_takes_over() -> None:
 @pytest.mark.parametrize("incomplete", [False, True])
 def test_only_a_known_loss_waits_for_every_replica(incomplete: bool) -> None:
     bench = recovering(incomplete)
-    bench.partition.tick(TIMEOUT)
+    bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
     assert bench.partition.leading != incomplete
     bench.partition.settings = ReplicationSettings(2, 100, unclean=True)
-    bench.partition.tick(TIMEOUT)
+    bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
     assert bench.partition.leading
 
 
@@ -358,14 +359,14 @@ def test_recovering_leader_serves_nothing_and_polls_until_it_leads() -> None:
     bench = recovering(False)
     assert error_code(bench.partition.check_readable, -1) == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert (bench.partition.recovering, bench.partition.fetch_position(), events(bench)) == (True, None, [Poll])
-    bench.partition.tick(TIMEOUT)
+    bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
     assert (bench.partition.recovering, events(bench)) == (False, [Recovered])
 
 
 def test_recovery_ends_with_its_leader_epoch() -> None:
     bench = recovering(False)
     bench.follow(leader_epoch=6)
-    bench.partition.tick(TIMEOUT)
+    bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
     assert (bench.partition.recovering, bench.partition.leading) == (False, False)
 
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from quorate.common.time_units import SECOND
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.apis.admin.describe_configs import check_node
 from quorate.kafka.config import constraints, definitions
@@ -20,8 +19,8 @@ from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
-_TIMEOUT = 30 * SECOND
 _STORE_LOCATION = re.compile(r"listener\.name\.([^.]+)\.(ssl\.(?:key|trust)store\.location)")
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
@@ -81,7 +80,7 @@ class AlterConfigsApis:
         def stored(response: Message | KafkaError) -> None:
             respond(controller_error_response(api, rest, response) if isinstance(response, KafkaError) else response)
 
-        self._controllers.request(api, rest, stored, _TIMEOUT)
+        self._controllers.request(api, rest, stored, CONTROLLER_TIMEOUT)
 
     # ---- checks
 

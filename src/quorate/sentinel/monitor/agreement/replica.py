@@ -5,7 +5,7 @@ The whole state is one line of the configuration file, which is replaced atomica
 """
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import validation, wire
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.messages import SID_MAX, Chosen, Heartbeat, HeartbeatReply, Kind, Lagging, LeaderChange
@@ -14,9 +14,8 @@ from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.agreement_state import COMMAND, AgreementState, Snapshot, check_entries
+from quorate.sentinel.timings import ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN
 
-ELECTION_TIMEOUT_MIN = 100 * MILLISECOND
-ELECTION_TIMEOUT_MAX = 2 * SECOND
 KEPT_ENTRIES = 8
 """The chosen entries that stay in memory for members that lag. They must fit into one request."""
 

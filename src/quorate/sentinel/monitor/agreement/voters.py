@@ -12,20 +12,17 @@ from collections.abc import Mapping
 from logging import getLogger
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.members import Members
 from quorate.errors import QuorateError
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.instances import S_DOWN, Master
+from quorate.sentinel.timings import ABANDON_AFTER, FOUNDING_TURN
 
 log = getLogger(__name__)
 
-ABANDON_AFTER = 10 * SECOND
-"""The time without a leader after which a sentinel leaves its group for one that works."""
-FOUNDING_TURN = 1 * SECOND
-"""The time for which a sentinel waits for each one with a lower id to found the group."""
 
 NOT_STRICT = "is not in strict mode"
 NOT_MONITORING = "does not monitor this master"

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from quorate.common.environment import Timer
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.sentinel import timings
 from quorate.sentinel.monitor.health import DELAY_MAX, DELAYED
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
@@ -25,7 +26,6 @@ from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor, find_successor, upper_bound
-from quorate.sentinel.monitor.switchover import PAUSE_MAX
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
@@ -38,26 +38,10 @@ POLL_FAST = 5 * MILLISECOND
 POLL_FAST_FOR = 50 * MILLISECOND
 POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1 * SECOND
 """The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
-FAILOVER_TIMEOUT = 1 * SECOND
-"""The time in which all replicas of the set must be fenced."""
-PASSWORD_TIMEOUT = 100 * MILLISECOND
-"""The time in which the remaining replicas can get a new password before the master closes all links."""
-COMMIT_TIMEOUT = 5 * SECOND
-"""The time after which a leader whose commit is still pending lets another sentinel try."""
 REPORT_AFTER = 15 * SECOND
 """The time after which a server that is slow to start, or to connect to the master, is reported."""
-RELEASE_DELAY = 10 * MILLISECOND
-"""The time for hellos to spread before the old master's clients are closed."""
 REPEAT_AFTER = 5 * SECOND
 """The interval at which the password is set again while a replica has no link."""
-RECOVERY_TIMEOUT = 10 * SECOND
-RESIGN_AFTER = 5 * SECOND
-"""A leader that has lacked a server that it needs for this long beyond down-after-milliseconds lets another one try."""
-OVERRULE_AFTER = 1200 * MILLISECOND
-"""The time for which the other sentinels must have lost a master that the leader reaches. It exceeds two of their
-polls, so that their notes also cover the replicas."""
-RECONNECT_TIME = 4 * SECOND
-"""The time in which sentinels that reach a replica again can also reconnect to the master, if a partition has ended."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")
 
@@ -163,7 +147,7 @@ class Leader:
                 self.wake(session.retry_at - now)
         if self._committing:
             if now >= self._commit_deadline:
-                self._commit_deadline = now + COMMIT_TIMEOUT
+                self._commit_deadline = now + timings.COMMIT_TIMEOUT
                 self._listener.report("the voters do not commit a change of the in-sync set; check their disks")
                 self._listener.resign()
         elif not self._elected:
@@ -181,7 +165,7 @@ class Leader:
 
     @property
     def _resign_timeout_ms(self) -> int:
-        return self._master.down_after_ms + RESIGN_AFTER // MILLISECOND
+        return self._master.down_after_ms + timings.RESIGN_AFTER // MILLISECOND
 
     def _next_epoch(self) -> int:
         return max(self._view.epoch, self._master.config_epoch) + 1
@@ -208,7 +192,7 @@ class Leader:
             self.wake()
 
         self._end()
-        self._committing, self._commit_deadline = True, self._env.now() + COMMIT_TIMEOUT
+        self._committing, self._commit_deadline = True, self._env.now() + timings.COMMIT_TIMEOUT
         self._listener.propose(value, done)
 
     # ---- Normal operation
@@ -218,7 +202,7 @@ class Leader:
             return
         session = self._admit(master)
         self._attach(master, session is not None)
-        needed = self._view.members if self._overruled_for() > OVERRULE_AFTER else (master,)
+        needed = self._view.members if self._overruled_for() > timings.OVERRULE_AFTER else (master,)
         if any(self._servers.silent_for(member) > self._resign_timeout_ms for member in needed):
             self._listener.resign()
             return
@@ -314,8 +298,8 @@ class Leader:
         now = self._env.now()
         for session, at in list(self._paused.items()):
             if not at:
-                self._paused[session] = now + RELEASE_DELAY
-                self.wake(RELEASE_DELAY)
+                self._paused[session] = now + timings.RELEASE_DELAY
+                self.wake(timings.RELEASE_DELAY)
             elif now < at:
                 self.wake(at - now)
             elif session.ready:
@@ -387,7 +371,7 @@ class Leader:
         members = [one for one in self._view.replicas if not one.cut_off and self._should_leave(one, master)]
         if members:
             self._password, self._cut = self._new_password(), None
-            close_at = self._env.now() + PASSWORD_TIMEOUT
+            close_at = self._env.now() + timings.PASSWORD_TIMEOUT
             self._begin(lambda: self._exclude(members, close_at))
         return bool(members)
 
@@ -499,10 +483,10 @@ class Leader:
         }
         if self._is_down(master):
             due = now >= self._master.retry_at or isinstance(self._successor(), Successor)
-        elif self._overruled_for() > OVERRULE_AFTER and now >= self._master.retry_at:
+        elif self._overruled_for() > timings.OVERRULE_AFTER and now >= self._master.retry_at:
             # The master may still confirm writes, and each attempt interrupts that. The notes cover only members.
             member = successor.member if isinstance(successor := self._successor(), Successor) else None
-            due = member is not None and now - self._unreached_at[member.runid] > RECONNECT_TIME
+            due = member is not None and now - self._unreached_at[member.runid] > timings.RECONNECT_TIME
         else:
             return False
         if due:
@@ -511,7 +495,7 @@ class Leader:
 
     def _start_failover(self, planned: bool = False) -> None:
         self._listener.failover_started(self._view.epoch + 1, planned)
-        self._begin(self._fail_over, FAILOVER_TIMEOUT)
+        self._begin(self._fail_over, timings.FENCE_TIMEOUT)
 
     def _successor(self, final: bool = False) -> Successor | NoSuccessor:
         return find_successor(self._view, self._servers, final)
@@ -590,7 +574,7 @@ class Leader:
         if (target := self._choose_target()) is None:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")
         limit_ms = min(
-            PAUSE_MAX // MILLISECOND, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms
+            timings.PAUSE_MAX // MILLISECOND, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms
         )
 
         def begin() -> None:
@@ -695,7 +679,7 @@ class Leader:
             self._recovery_reply = reply
             self._servers.adopt(session)
             since = self._env.now()
-            self._begin(lambda: self._recover(session, since), RECOVERY_TIMEOUT)
+            self._begin(lambda: self._recover(session, since), timings.RECOVERY_TIMEOUT)
 
     def _end_recovery(self, error: ReplyError | None = None) -> None:
         reply, self._recovery_reply = self._recovery_reply, None

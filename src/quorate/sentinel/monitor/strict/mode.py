@@ -17,18 +17,19 @@ from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import reachability
 from quorate.sentinel.monitor.strict.health import Findings
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
-from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
-from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX, Pipeline
+from quorate.sentinel.monitor.strict.leader import Leader
+from quorate.sentinel.monitor.strict.session import Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, command
+from quorate.sentinel.timings import LINK_TIMEOUT_MAX, RECOVERY_TIMEOUT
 
 log = getLogger(__name__)
 
 REPORT_INTERVAL = 1 * MINUTE
 """The time before the same problem is reported again."""
-FORWARD_TIMEOUT = RECOVERY_TIMEOUT + TIMEOUT_MAX
+FORWARD_TIMEOUT = RECOVERY_TIMEOUT + LINK_TIMEOUT_MAX
 NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outcome is unknown")
 
 
@@ -221,4 +222,4 @@ class StrictMode:
         requests = [command(*words) for words in (leader.link.login(), name, ("SENTINEL", *arguments)) if words]
         pipeline: Pipeline = Pipeline(lambda: pipeline.send(requests, lambda replies: finish(replies[-1])), finish)
         timer = self._env.call_at(self._env.now() + FORWARD_TIMEOUT, finish)
-        self._env.connect(leader.address.ip, leader.address.port, pipeline, TIMEOUT_MAX // MILLISECOND)
+        self._env.connect(leader.address.ip, leader.address.port, pipeline, LINK_TIMEOUT_MAX // MILLISECOND)

@@ -4,18 +4,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.orders import Claim
 from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.session import REFUSED_DELAY, Session
-
-SURVEY_TIMEOUT = 1 * SECOND
-"""The longest time for which a new leader looks for other groups before it claims a server that has no epoch."""
-STALL_MIN = 1 * SECOND
-"""The shortest time without progress after which a replica has stalled. It is otherwise down-after-milliseconds."""
+from quorate.sentinel.timings import STALL_MIN, SURVEY_TIMEOUT
 
 
 class Servers:

@@ -16,13 +16,11 @@ from quorate.sentinel.monitor.strict import orders, requirements
 from quorate.sentinel.monitor.strict.orders import Claim, Command, Order
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
+from quorate.sentinel.timings import LINK_TIMEOUT_MAX, LINK_TIMEOUT_MIN
 
 RECONNECT_DELAY = 10 * MILLISECOND
 REFUSED_DELAY = 1 * SECOND
 """The delay before the next connection to a server that is not set up, or that rejected an order."""
-TIMEOUT_MIN = 1 * SECOND
-TIMEOUT_MAX = 5 * SECOND
-"""The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""
 TRANSIENT_ERRORS = ("LOADING", "BUSY")
 PRIORITY_QUERY: Command = ("CONFIG", "GET", "replica-priority")
 
@@ -190,7 +188,9 @@ class Session:
     def maintain(self) -> None:
         """Open a missing connection, and close one that is silent or leads to an outdated address."""
         now, address = self._env.now(), self.instance.address
-        timeout_ms = min(max(self.instance.down_after_ms, TIMEOUT_MIN // MILLISECOND), TIMEOUT_MAX // MILLISECOND)
+        timeout_ms = min(
+            max(self.instance.down_after_ms, LINK_TIMEOUT_MIN // MILLISECOND), LINK_TIMEOUT_MAX // MILLISECOND
+        )
         if self._pipeline is not None:
             silent = self._pipeline.batches and now - self._waiting_since > timeout_ms * MILLISECOND
             if silent or address.ip != self._ip:
