@@ -222,7 +222,7 @@ def _store(op: int, body: bytes) -> bytes:
 def _put(key: bytes, value: bytes) -> bytes:
     write = commands.Write(commands.PUT, key, value)
     command_ = commands.pack_command(commands.COMMIT, commands.commit_body((), (write,)))
-    return _store(wire.WRITE, wire.TWO_U32.pack(1, 0) + command_)
+    return _store(wire.WRITE, wire.U32.pack(0) + command_)
 
 
 def _fetch(topic: str) -> bytes:

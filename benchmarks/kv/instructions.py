@@ -199,7 +199,7 @@ class Clients:
 
 
 def _request(client: int, command: bytes) -> bytes:
-    return wire.request(client, wire.WRITE, wire.TWO_U32.pack(1, 0) + command)
+    return wire.request(client, wire.WRITE, wire.U32.pack(0) + command)
 
 
 def put(count: int, clients: int) -> None:
@@ -212,13 +212,13 @@ def put(count: int, clients: int) -> None:
         server = servers[sid] = KvServer(loop, dict)
 
         def service(env: Environment, replica: LogReplica, flush: Callable[[], None] = server.flush) -> KvService:
-            return KvService(env, replica, b"", b"", 0, flush)
+            return KvService(env, replica, 0, flush)
 
         settings = HostSettings(sid, members, ("127.0.0.1", sid))
         disk: Any = MemoryDisk(loop)
         hosts[sid] = Host(loop, disk, disk, settings, service, sys.exit)
         kv_service: Any = hosts[sid].groups[1].service
-        server.serve([kv_service])
+        server.service = kv_service
         hosts[sid].start()
     while not (leaders := [sid for sid, host in hosts.items() if host.groups[1].leading]):
         loop.run_once()

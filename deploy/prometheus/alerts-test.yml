@@ -36,30 +36,30 @@ tests:
               summary: "zookeeper has no leader and cannot serve requests"
               action: "Start a majority of the members, and check that their quorum and election ports are reachable."
 
-  - name: a shard without a leader, and a member behind the others
+  - name: a store without a leader, and a member behind the others
     interval: 30s
     input_series:
-      - {series: 'quorate_paxos_leader{job="kv", instance="one", group="1"}', values: "1x4 0x15"}
-      - {series: 'quorate_paxos_leader{job="kv", instance="two", group="1"}', values: "1x6 0x13"}
-      - {series: 'quorate_paxos_decided_index{job="kv", instance="one", group="1"}', values: "50000x20"}
-      - {series: 'quorate_paxos_applied_index{job="kv", instance="one", group="1"}', values: "50000x20"}
-      - {series: 'quorate_paxos_decided_index{job="kv", instance="two", group="1"}', values: "100x20"}
-      - {series: 'quorate_paxos_applied_index{job="kv", instance="two", group="1"}', values: "100x20"}
+      - {series: 'quorate_paxos_leader{job="kv", instance="one"}', values: "1x4 0x15"}
+      - {series: 'quorate_paxos_leader{job="kv", instance="two"}', values: "1x6 0x13"}
+      - {series: 'quorate_paxos_decided_index{job="kv", instance="one"}', values: "50000x20"}
+      - {series: 'quorate_paxos_applied_index{job="kv", instance="one"}', values: "50000x20"}
+      - {series: 'quorate_paxos_decided_index{job="kv", instance="two"}', values: "100x20"}
+      - {series: 'quorate_paxos_applied_index{job="kv", instance="two"}', values: "100x20"}
     alert_rule_test:
-      - {eval_time: 3m, alertname: ShardWithoutLeader}
+      - {eval_time: 3m, alertname: StoreWithoutLeader}
       - eval_time: 5m
-        alertname: ShardWithoutLeader
+        alertname: StoreWithoutLeader
         exp_alerts:
-          - exp_labels: {severity: critical, job: kv, group: "1"}
+          - exp_labels: {severity: critical, job: kv}
             exp_annotations:
-              summary: "shard 1 of kv has no leader and cannot accept writes"
+              summary: "kv has no leader and cannot accept writes"
               action: "Start a majority of the members, and check that they can reach each other's peer ports."
       - eval_time: 6m
         alertname: MemberBehind
         exp_alerts:
-          - exp_labels: {severity: warning, job: kv, instance: two, group: "1"}
+          - exp_labels: {severity: warning, job: kv, instance: two}
             exp_annotations:
-              summary: "two is 49900 entries behind in shard 1"
+              summary: "two is 49900 entries behind"
               action: "Check its CPU, disk and network."
 
   - name: sentinels without a majority

@@ -71,19 +71,19 @@ groups:
 
   - name: kv
     rules:
-      - alert: ShardWithoutLeader
-        expr: max by (job, group) (quorate_paxos_leader) == 0
+      - alert: StoreWithoutLeader
+        expr: max by (job) (quorate_paxos_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "shard {{ $labels.group }} of {{ $labels.job }} has no leader and cannot accept writes"
+          summary: "{{ $labels.job }} has no leader and cannot accept writes"
           action: "Start a majority of the members, and check that they can reach each other's peer ports."
       - alert: MemberBehind
-        expr: max without (instance) (quorate_paxos_decided_index) - on (job, group) group_right () quorate_paxos_applied_index > 10000
+        expr: max without (instance) (quorate_paxos_decided_index) - on (job) group_right () quorate_paxos_applied_index > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} entries behind in shard {{ $labels.group }}"
+          summary: "{{ $labels.instance }} is {{ $value }} entries behind"
           action: "Check its CPU, disk and network."
       - alert: StoreDiskSlow
         expr: rate(quorate_journal_sync_seconds_total[5m]) / rate(quorate_journal_syncs_total[5m]) > 0.1
@@ -96,7 +96,7 @@ groups:
         expr: min_over_time(quorate_kv_intents[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "shard {{ $labels.group }} has had prepared transactions for 15 minutes"
+          summary: "{{ $labels.instance }} has had prepared transactions for 15 minutes"
           action: "Their keys are locked. See `quorate txn list`. A coordinator or `quorate txn sweep` resolves them."
 
   - name: sentinel

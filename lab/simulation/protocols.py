@@ -10,7 +10,7 @@ from quorate.errors import UsageError
 PROTOCOLS: Final[dict[str, str]] = {
     "zab": "lab.simulation.zookeeper.run:SIMULATION",
     "paxos": "lab.simulation.paxos.run:SIMULATION",
-    "shards": "lab.simulation.shards.run:SIMULATION",
+    "intents": "lab.simulation.intents.run:SIMULATION",
     "txn": "lab.simulation.transactions.run:SIMULATION",
     "sentinel": "lab.simulation.sentinel.run:SIMULATION",
     "registry": "lab.simulation.registry.run:SIMULATION",

@@ -17,7 +17,7 @@ def test_fixed_seed_violates_no_invariant(protocol: str) -> None:
 MESSAGES = {
     "zab": ("PROPOSAL", "ACK", "COMMIT", "reply"),
     "paxos": ("Prepare", "Promise", "Accept", "Accepted", "OK"),
-    "shards": ("Accept", "PREPARE", "FINISH", "OK"),
+    "intents": ("Accept", "PREPARE", "FINISH", "OK"),
     "txn": ("XA PREPARE", "vote yes", "write decision COMMIT", "XA COMMIT"),
     "sentinel": ("PING", "PONG", "PUBLISH __sentinel__:hello", "SENTINEL is-master-down-by-addr", "SLAVEOF NO ONE"),
     "registry": ("Accept", "HELLO", "addWatch", "event"),

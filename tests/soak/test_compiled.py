@@ -11,11 +11,11 @@ from tests.support.processes import ROOT
 MODULES = {
     "zab": "quorate.zookeeper.server.server",
     "paxos": "quorate.kv.store.state_machine",
-    "shards": "quorate.kv.store.intents",
+    "intents": "quorate.kv.store.intents",
     "kafka": "quorate.kafka.log.partition",
 }
 """One compiled module that each protocol's simulation uses."""
-SEEDS = {"zab": 12, "paxos": 12, "shards": 12, "kafka": 40}
+SEEDS = {"zab": 12, "paxos": 12, "intents": 12, "kafka": 40}
 """The number of seeds. Kafka's first twelve include the faulty peer and damaged disks, as its ``test_seeds`` checks."""
 
 

@@ -196,21 +196,21 @@ class KvCluster:
         with socket.socket() as probe:
             return probe.connect_ex((self.host(sid), self.ports[sid][2])) == 0
 
-    def status(self, sid: int, group: int = 1) -> dict[str, Any] | None:
-        """Return the status of one of the member's groups, or None if the member does not respond."""
-        return group_status(self.http(sid), group)
+    def status(self, sid: int) -> dict[str, Any] | None:
+        """Return the member's status, or None if the member does not respond."""
+        return group_status(self.http(sid))
 
     def steady(self) -> int:
         """Wait until all running members agree on the leader, and return its ID."""
         return agreed_leader({sid: self.http(sid) for sid in self.processes})
 
     def leader(self) -> int:
-        """Return the ID of the first shard's leader."""
+        """Return the ID of the leader."""
         deadline = time.monotonic() + TIMEOUT_S
         with self.client() as client:
             while time.monotonic() < deadline:
                 try:
-                    leader = int(client.status()["shards"][0]["leader"])
+                    leader = int(client.status()["leader"])
                 except KvError:
                     continue
                 if leader in self.processes:

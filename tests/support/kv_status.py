@@ -11,17 +11,12 @@ from tests.support.processes import wait_until
 TIMEOUT_S = 30.0
 
 
-def group_status(address: str, group: int = 1) -> dict[str, Any] | None:
-    """Return a store member's status of one Paxos group, or None if the member does not respond.
-
-    Args:
-        address: The member's HTTP address.
-        group: The group's number, from 1.
-    """
+def group_status(address: str) -> dict[str, Any] | None:
+    """Return a store member's status, or None if the member does not respond at its HTTP ``address``."""
     try:
         with closing(http.client.HTTPConnection(address, timeout=2.0)) as connection:
             connection.request("GET", "/quorate/v1/status")
-            found: dict[str, Any] = json.loads(connection.getresponse().read())["groups"][group - 1]
+            found: dict[str, Any] = json.loads(connection.getresponse().read())
     except (OSError, http.client.HTTPException):
         return None
     return found

@@ -53,7 +53,8 @@ def plant(command: str) -> None:
         from quorate.net.http.message import Pending
 
         patch(Router, "__call__", lambda _, request: request.path, Pending)
-        patch(server.Shards, "of_key", lambda _, key: key)
+        for name in ("_get", "_write"):
+            patch(server.RequestHandler, name, lambda _, __, body: body)
 
 
 if __name__ == "sitecustomize":

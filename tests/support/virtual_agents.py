@@ -206,13 +206,13 @@ class Server(Host):
         )
 
         def service(env: Environment, replica: LogReplica) -> KvService:
-            self.service = KvService(env, replica, b"", b"", 10_000, server.flush)
+            self.service = KvService(env, replica, 10_000, server.flush)
             return self.service
 
         host = paxos.Host(env, self.disk, self.disk, settings, service, self.world.world.report_violation)
-        server.serve([self.service])
+        server.service = self.service
         env.listen("", _FORWARDING, server.accept)
-        store = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{self.sid}")
+        store = KvBackend(env, server, Forwarder(env, self.service, lambda: clients), f"node-{self.sid}")
 
         def reachable() -> dict[str, str]:
             return {one.name: f"{one.address}:{PORT}" for one in servers if one is self or host.linked(one.sid)}

@@ -19,13 +19,10 @@ from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
-from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 
 CLIENTS = 7002
 MEMBERS = (1, 2, 3)
-SPLIT = b"m"
-"""The first key of the second shard, if the option ``groups`` is 2."""
 OPTIONS = {
     "members": len(MEMBERS),
     "groups": 1,
@@ -110,16 +107,11 @@ class VirtualConsul:
         clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
         members = [{"id": member, "client": address, "peer": f"peer-{member}"} for member, address in clients.items()]
         server = KvServer(env, lambda: {"id": sid, "members": members})
-        shards: list[KvService] = []
-        for group in self.world.groups:
-            shard = self.world.service(sid, group)
-            assert shard is not None
-            if shards:
-                shard.start = shards[-1].end = SPLIT
-            shards.append(shard)
-        server.serve(shards)
+        service = self.world.service(sid, 1)
+        assert service is not None
+        server.service = service
         env.listen("", CLIENTS, server.accept)
-        backend = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{sid}")
+        backend = KvBackend(env, server, Forwarder(env, service, lambda: clients), f"node-{sid}")
         api = ConsulApi(backend, ConsulSettings(), self._catalog(sid, backend), self._access())
         api.endpoints |= self._others(env)
         self.routers[sid] = api.router

@@ -32,14 +32,14 @@ class VirtualServers(VirtualConsul):
         def reachable() -> dict[str, str]:
             return {f"node-{one}": addresses[one] for one in MEMBERS if one == sid or host.linked(one)}
 
-        registry = self.registries[sid] = Registry(env, store.first, store.forwarder, f"node-{sid}", reachable)
+        registry = self.registries[sid] = Registry(env, store.service, store.forwarder, f"node-{sid}", reachable)
         self.stores[sid], self.catalogs[sid] = store, CatalogBackend(env, registry, addresses[sid], Backlog(env))
         registry.start()
         return self.catalogs[sid]
 
     @property
     def leader(self) -> int:
-        """The leader of the shard that has the registry."""
+        """The leader of the store."""
         self.until(lambda: self.world.leader() != 0, "a leader is elected")
         return self.world.leader()
 

@@ -3,9 +3,6 @@
 import pytest
 
 from quorate.consul.acl import rules
-from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol import decisions
-from quorate.kv.protocol.items import StoredItem
 from quorate.registry.curator import bridge
 from quorate.registry.state import records
 
@@ -15,11 +12,6 @@ NESTED = b'{"a":' * 100_000
 def test_nested_acl_policy_rules() -> None:
     with pytest.raises(ValueError, match="nested too deeply"):
         rules.parse(NESTED.decode())
-
-
-def test_nested_transaction_decision() -> None:
-    with pytest.raises(RemoteProtocolError, match="holds no decision"):
-        decisions.is_commit(StoredItem(b"k", NESTED, 1, 1, 1))
 
 
 def test_nested_registry_znode() -> None:

@@ -66,21 +66,19 @@ func findLeader(address string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	response := (&quorate{channel: channel, responses: make(chan []byte, 1)}).call(hello, []byte("QKV\x03"))
+	response := (&quorate{channel: channel, responses: make(chan []byte, 1)}).call(hello, []byte("QKV\x04"))
 	var cluster struct {
 		Members []struct {
 			ID     int    `json:"id"`
 			Client string `json:"client"`
 		} `json:"members"`
-		Shards []struct {
-			Leader int `json:"leader"`
-		} `json:"shards"`
+		Leader int `json:"leader"`
 	}
 	if err := json.Unmarshal(response[1:], &cluster); err != nil {
 		return "", err
 	}
 	for _, member := range cluster.Members {
-		if member.ID == cluster.Shards[0].Leader {
+		if member.ID == cluster.Leader {
 			return member.Client, nil
 		}
 	}
@@ -142,8 +140,8 @@ func (q *quorate) call(op byte, body []byte) []byte {
 }
 
 func (q *quorate) write(kind byte, body []byte) ([]byte, error) {
-	request := make([]byte, 0, 37+len(body))
-	request = binary.BigEndian.AppendUint64(request, 1<<32) // group 1, no turn in the fair queue
+	request := make([]byte, 0, 33+len(body))
+	request = binary.BigEndian.AppendUint32(request, 0) // no turn in the fair queue
 	request = binary.BigEndian.AppendUint32(request, uint32(len(body)))
 	request = append(request, kind)
 	request = binary.BigEndian.AppendUint64(request, q.session)

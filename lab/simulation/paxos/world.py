@@ -153,7 +153,7 @@ class HostIncarnation:
         host.start()
 
     def _service(self, env: Any, replica: LogReplica) -> CheckedService:
-        service = KvService(env, replica, b"", b"", self.world.options["history"], _noop)
+        service = KvService(env, replica, self.world.options["history"], _noop)
         return CheckedService(self.world, self.sid, service)
 
     def _check(self, group: Group) -> None:

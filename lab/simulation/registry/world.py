@@ -74,26 +74,26 @@ class MemberProcess(store.HostIncarnation):
         """Start the store member, and add what ``node.store`` adds to it."""
         super().begin()
         world, env, sid = self.world, self.env, self.sid
-        host, shard = self.host, world.service(sid, 1)
+        host, service = self.host, world.service(sid, 1)
         assert host is not None
-        assert shard is not None
+        assert service is not None
         machines = {one: world.machines[one] for one in world.first}
         addresses = {one: f"{machine.address}:{_FORWARDING_PORT}" for one, machine in machines.items()}
         members = [{"id": one, "client": address} for one, address in addresses.items()]
         server = KvServer(env, lambda: {"id": sid, "members": members})
-        server.serve([shard])
+        server.service = service
         env.listen("", _FORWARDING_PORT, server.accept)
-        keys = KvBackend(env, server, Forwarder(env, lambda: addresses), f"node-{sid}")
+        keys = KvBackend(env, server, Forwarder(env, service, lambda: addresses), f"node-{sid}")
 
         def reachable() -> dict[str, str]:
             linked = [machine for one, machine in machines.items() if one == sid or host.linked(one)]
             return {machine.name: f"{machine.address}:{HTTP_PORT}" for machine in linked}
 
-        self.registry = Registry(env, shard, keys.forwarder, machines[sid].name, reachable)
+        self.registry = Registry(env, service, keys.forwarder, machines[sid].name, reachable)
         catalog = CatalogBackend(env, self.registry, f"{machines[sid].address}:{HTTP_PORT}", Backlog(env))
         self.api = ConsulApi(keys, ConsulSettings(), catalog)
-        self.row_listeners.insert(0, shard.rows_changed)
-        shard.rows_changed = self._rows_changed
+        self.row_listeners.insert(0, service.rows_changed)
+        service.rows_changed = self._rows_changed
         self._check_indexes(None)
         self.registry.start()
 

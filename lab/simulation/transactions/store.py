@@ -22,7 +22,7 @@ NAME: Final = "log"
 
 
 def _locked_error() -> LockedError:
-    return LockedError("commit", 1.0, [Locker(b"another", b"", 0)])
+    return LockedError("commit", 1.0, [Locker(b"another", 0)])
 
 
 class SimStore:

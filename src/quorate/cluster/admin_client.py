@@ -53,7 +53,7 @@ def sockets(path: str) -> list[str]:
 
 
 class AdminClient:
-    """A client that tries several members' ``sockets``. ``seconds`` is the timeout for a change in one group."""
+    """A client that tries several members' ``sockets``. ``seconds`` is the timeout for a change."""
 
     def __init__(self, sockets: list[str], seconds: float) -> None:
         self._sockets = sockets
@@ -66,19 +66,11 @@ class AdminClient:
             raise QuorateError(f"the member responded with status {status}")
         return body
 
-    def groups(self) -> list[int]:
-        return [group["group"] for group in self.status()["groups"]]
-
-    def leader(self, group: int) -> int:
-        """Return the ID of the group's leader, waiting until there is one. Raises QuorateError."""
-
-        def poll() -> int | None:
-            known = next(found for found in self.status()["groups"] if found["group"] == group)
-            return known["leader"] or None
-
-        found = self._until(poll, _LEADER_TIMEOUT / SECOND)
+    def leader(self) -> int:
+        """Return the ID of the leader, waiting until there is one. Raises QuorateError."""
+        found = self._until(lambda: self.status()["leader"] or None, _LEADER_TIMEOUT / SECOND)
         if found is None:
-            raise QuorateError(f"group {group} has no leader")
+            raise QuorateError("the store has no leader")
         return int(found)
 
     def _until(self, poll: Callable[[], Any], seconds: float) -> Any:
@@ -91,8 +83,8 @@ class AdminClient:
             self._sockets = [*self._sockets[1:], *self._sockets[:1]]
             time.sleep(0.2)
 
-    def change(self, group: int, method: str, path: str, body: dict[str, str] | None = None) -> None:
-        """Send a membership change, retrying until the group's current leader accepts it. Raises QuorateError."""
+    def change(self, method: str, path: str, body: dict[str, str] | None = None) -> None:
+        """Send a membership change, retrying until the current leader accepts it. Raises QuorateError."""
         reason = ""
 
         def attempt() -> bool | None:
@@ -107,12 +99,10 @@ class AdminClient:
             reason = response.get("error", "") if isinstance(response, dict) else str(response)
             if status == _NO_LEADER:
                 return None
-            raise QuorateError(
-                f"group {group}: {reason}" if status == _BAD_REQUEST else f"group {group}: {reason}; {_RETRY_HINT}"
-            )
+            raise QuorateError(reason if status == _BAD_REQUEST else f"{reason}; {_RETRY_HINT}")
 
         if self._until(attempt, self._seconds + _LEADER_TIMEOUT / SECOND) is None:
-            raise QuorateError(f"group {group}: {reason}; {_RETRY_HINT}")
+            raise QuorateError(f"{reason}; {_RETRY_HINT}")
 
     def _request(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:
         """Send a request to the first reachable member, and return the status and body. Raises QuorateError."""

@@ -56,7 +56,7 @@ class ConsulApi:
     @cached_property
     def router(self) -> Router:
         """Serves ``endpoints``."""
-        return Router(self.endpoints, self._access, self._store.datacenter, self._store.first.barrier)
+        return Router(self.endpoints, self._access, self._store.datacenter, self._store.service.barrier)
 
     def _agent_self(self, store: Endpoint, registry: RegistryStatus) -> Endpoint:
         """Return the registry's ``/v1/agent/self`` with the store's settings added."""

@@ -140,7 +140,7 @@ def run(demo: Demo) -> None:
             demo.check((found["alice"], found["bob"]) == (100 - 30 * transfers, 100 + 30 * transfers), text, **found)
 
         def check_in_doubt() -> None:
-            locked = sum(len(bank.coordinator.held(group=1)) for bank in (bank_a, bank_b))
+            locked = sum(len(bank.coordinator.held()) for bank in (bank_a, bank_b))
             demo.check(locked == 2, "The transaction is in doubt: {count} banks keep their locks", count=locked)
 
         demo.part("Without it: two separate writes")

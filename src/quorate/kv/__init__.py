@@ -3,7 +3,7 @@
 ``protocol``
     The wire protocol, and the encoding of commands and results.
 ``store``
-    The replicated state of a shard: versioned keys, leases, sessions and intents.
+    The replicated state of the store: versioned keys, leases, sessions and intents.
 ``server``
     Client connections, request handling, watches, expiry and cluster administration.
 ``client``

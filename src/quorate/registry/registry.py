@@ -1,6 +1,6 @@
 """The registry's interface for the Consul and Eureka APIs: read from ``catalog``, and write through the methods.
 
-Every change is one entry in the log of the store's first shard. ``done`` is called once. It receives an empty string
+Every change is one entry in the log of the store. ``done`` is called once. It receives an empty string
 when the change is committed and visible in this member's catalog, and otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another
 error text. A caller that looks at ``catalog`` to decide what to change must pass ``barrier`` first.
 """
@@ -53,7 +53,7 @@ class Registry:
 
     Args:
         env: The clock and the network.
-        service: The store's first shard.
+        service: The store on this member.
         forwarder: Carries commands to its leader.
         member: This member's name.
         reachable: Returns the members to which this one has a connection.

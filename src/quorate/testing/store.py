@@ -130,8 +130,8 @@ class KvService(_Consul):
             async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context()) as client:
                 return await client.status()
 
-        shards = self._client.run(status(self.leader.address))["shards"]
-        return [[shard[name] for name in ("keys", "leases", "delays", "intents", "watches")] for shard in shards]
+        found = self._client.run(status(self.leader.address))
+        return [found[name] for name in ("keys", "leases", "delays", "intents", "watches")]
 
 
 class RegistryService(_Consul):

@@ -12,7 +12,7 @@ participant's part of a global transaction.
 ``kafka``
     Kafka's events and consumer offsets. ``participants.kafka`` has the protocol.
 ``participants.kv``
-    Quorate's key-value store, across shards or as a separate cluster.
+    Quorate's key-value store.
 ``protocol.participant``
     The interface for your own participants. ``conformance`` is the kit that tests one.
 ``sqlalchemy``, ``django``, ``fastapi``, ``zope``

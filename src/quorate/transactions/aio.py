@@ -332,7 +332,7 @@ class Transaction(BaseTransaction):
 
     @property
     def kv(self) -> "AsyncKv":
-        """The keys of the store that holds the decision log, in any shard, as part of this transaction.
+        """The keys of the store that holds the decision log, as part of this transaction.
 
         Raises:
             UsageError: The decision log is not in the key-value store, or the transaction is not active.

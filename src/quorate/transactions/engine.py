@@ -32,10 +32,8 @@ from quorate.transactions.errors import (
     TransactionError,
 )
 from quorate.transactions.instrumentation import observed
-from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.participants.kv import STORE, Kv
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.commit import (
     CommitResult,
@@ -113,11 +111,6 @@ class Engine:
             self.register(decisions.last_resource)
         for participant in participants:
             self.register(participant)
-        self.store: Kv | None = None
-        """The participant for the other shards of the store that holds the decision log."""
-        if isinstance(decisions, KvLog):
-            self.store = Kv(STORE, decisions.client, decisions)
-            self.register(self.store)
 
     def _set_identity(self) -> None:
         self.pid = os.getpid()
@@ -445,7 +438,6 @@ class TransactionState:
         self._lent: list[EnlistedBranch] = []
         """The branches on the caller's own connections, which the caller gets back when the commit returns."""
         self.write_set: WriteSet | ZnodeWriteSet | None = None
-        self._attached_writes: Any = None
         """The part of the write set that commits with the decision, once that is known."""
         self._hooks: list[Callable[[], Any]] = []
         """The hooks of ``on_commit``."""
@@ -651,7 +643,6 @@ class TransactionState:
             self.busy = True
         started = time.perf_counter()
         try:
-            yield from self._split_writes()
             flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by, self.engine.terms)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
@@ -688,9 +679,7 @@ class TransactionState:
         started = time.perf_counter()
         applying_later = False
         try:
-            if not was_prepared:
-                yield from self._split_writes()
-            attached_writes = self._attached_writes
+            attached_writes = None if self.write_set is None else self.write_set.attached_writes()
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
             else:
@@ -735,29 +724,6 @@ class TransactionState:
         readers = [part for part in self._readers if database_of(part).session_of(part.branch) is not None]
         if readers:
             yield from abort(readers)
-
-    def _split_writes(self) -> Flow[None]:
-        """Split the write set into the part that commits with the decision, and a branch for the other shards.
-
-        Raises AbortedError.
-        """
-        store = self.engine.store
-        if isinstance(self.write_set, ZnodeWriteSet):
-            self._attached_writes = self.write_set.attached_writes()
-        elif self.write_set is not None and store is not None:
-            branch = Branch(self.gtid, store.name)
-            try:
-                self._attached_writes, more = yield from invoke(
-                    f"{store.name}: shards", store, store.split_writes, branch, self.write_set
-                )
-            except QuorateError as error:
-                message = f"{store.name}: {error}"
-                yield from abort_transaction(
-                    self.gtid, self.parts, self.engine.log, self.engine.by, message, self.parts
-                )
-                raise AbortedError(self.gtid.text, message) from error
-            if more:
-                self.parts.append(EnlistedBranch(branch, store))
 
     def _ended(self, state: str, outcome: str, started: float | None, error: BaseException | None, level: int) -> None:
         """Set the final state, and report it to the metrics, the trace and the log."""

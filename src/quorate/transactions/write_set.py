@@ -1,7 +1,7 @@
 """A transaction's reads and writes in a store. Reads are validated at the commit, and writes are buffered until then.
 
-In the shard or the ensemble that holds the decision log, they are attached to the decision itself, so that the store
-needs no prepare (``logs``). In any other shard they become a branch (``participants.kv``).
+In the store or the ensemble that holds the decision log, they are attached to the decision itself, so that the store
+needs no prepare (``logs``). In any other store they become a branch (``participants.kv``).
 """
 
 from collections.abc import Callable, Sequence
@@ -16,7 +16,7 @@ from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.drivers import ensemble as znodes
 from quorate.transactions.drivers.ensemble import Operation, check_path
 from quorate.transactions.logs import zookeeper
-from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.decision_log import DecisionLog
 
@@ -74,6 +74,14 @@ class WriteSet:
 
     def writes(self) -> Sequence[Write]:
         return list(self._writes.values())
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._conditions and not self._writes
+
+    def attached_writes(self) -> KvWrites | None:
+        """Return the conditions and writes to attach to the decision, or None if nothing was read or written."""
+        return None if self.is_empty else KvWrites(self.conditions(), self.writes())
 
 
 class AsyncKv:

@@ -187,11 +187,11 @@ def test_a_prepared_transaction_is_shown(cluster: Running, page: Page, tmp_path:
 
     async def branch(prepare: bool) -> None:
         async with Client(address, timeout=60) as store:
-            (group,), id = await store.coordinator.groups(), f"{gtid.text}/stock"
+            id = f"{gtid.text}/stock"
             if prepare:
-                await store.coordinator.prepare(group, id, "", gtid.deadline, [], [put("zz/reserved", b"1")])
+                await store.coordinator.prepare(id, gtid.deadline, [], [put("zz/reserved", b"1")])
             else:
-                await store.coordinator.finish(group, id, False, gtid.deadline)
+                await store.coordinator.finish(id, False, gtid.deadline)
 
     (tmp_path / "txn.toml").write_text(
         f'[transactions]\nspace = "shop"\ndecisions = "zookeeper://{",".join(cluster.endpoints["zookeeper"])}"\n'

@@ -206,13 +206,6 @@ def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
             assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
 
 
-def test_a_store_with_several_shards_refers_to_quorate_backup() -> None:
-    with running_cluster(registry=Registry(token=ROOT, config={"shards": '["", "m"]'})) as cluster:
-        for method in ("GET", "PUT"):
-            reply = send(cluster.registry.consul, method, "snapshot")
-            assert (reply.status, b"use `quorate backup`" in reply.body) == (501, True)
-
-
 def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
     values = {f"kv/{number}": random.Random(number).randbytes(400_000) for number in range(4)}
     for path, value in values.items():

@@ -203,7 +203,7 @@ def test_commands_find_the_cluster(everything: Everything) -> None:
     assert "kafka/1" in shell.output("fault", "members")
     assert f"{BIND}:9092" in shell.output("status", "--wait", 60)
     assert "znodes" in shell.output("backup", "zookeeper", "znodes")
-    assert "1 groups" in shell.output("backup", "kv", "keys")
+    assert " bytes" in shell.output("backup", "kv", "keys")
 
 
 def test_txn_lists_the_branches_in_the_store(everything: Everything) -> None:
@@ -212,8 +212,7 @@ def test_txn_lists_the_branches_in_the_store(everything: Everything) -> None:
 
     async def prepare() -> None:
         async with aio.Client(discovery.find(str(shell.root / "data")).addresses("kv"), timeout=TIMEOUT_S) as store:
-            (group,) = await store.coordinator.groups()
-            await store.coordinator.prepare(group, f"{gtid.text}/stock", "", gtid.deadline, [], [put("reserved", b"1")])
+            await store.coordinator.prepare(f"{gtid.text}/stock", gtid.deadline, [], [put("reserved", b"1")])
 
     asyncio.run(prepare())
     found = json.loads(shell.output("txn", "list", "--json"))

@@ -85,7 +85,7 @@ def _kind_and_body(random: Random) -> tuple[int, bytes]:
         (SEQUENCE, commands.sequence_body([commit(random) for _ in range(random.randrange(4))])),
         (
             PREPARE,
-            commands.prepare_body(id_, random.choice((b"", b"\xff")), number, commit(random), random.random() < 0.3),
+            commands.prepare_body(id_, number, commit(random), random.random() < 0.3),
         ),
         (FINISH, commands.finish_body(id_, random.random() < 0.5, number)),
         (commands.TIDY, commands.tidy_body(id_[:2], number)),

@@ -142,20 +142,20 @@ def kafka_requests(random: Random) -> list[bytes]:
 
 
 def store_requests(random: Random) -> list[bytes]:
-    found = [wire.request(0, wire.HELLO, wire.MAGIC + bytes((random.choice((1, 2, 3, 3, 9)),)))]
+    found = [wire.request(0, wire.HELLO, wire.MAGIC + bytes((random.choice((1, 2, wire.VERSION, wire.VERSION, 9)),)))]
     for number in range(1, random.randint(2, 6)):
         key, end = random.choice((b"", b"a", b"b/c")), random.choice((b"", b"b", b"\xff"))
         bodies = {
-            wire.WRITE: wire.TWO_U32.pack(GROUP, 0),
+            wire.WRITE: wire.U32.pack(0),
             wire.GET: wire.GET_HEAD.pack(random.choice((0, 1 << 63)), random.choice((0, 0, 5))) + key,
             wire.LIST: wire.LIST_HEAD.pack(0, 0, random.choice((0, 1)), random.randrange(3))
             + wire.pack_range(key, end),
-            wire.WATCH: wire.WATCH_HEAD.pack(GROUP, random.choice((1, 50))) + wire.pack_range(key, end),
-            wire.KEEP_ALIVE: wire.U32.pack(GROUP) + bytes(8),
-            wire.TURN: wire.U32.pack(GROUP) + wire.U16.pack(1) + b"a",
+            wire.WATCH: wire.U64.pack(random.choice((1, 50))) + wire.pack_range(key, end),
+            wire.KEEP_ALIVE: bytes(8),
+            wire.TURN: wire.U16.pack(1) + b"a",
             wire.STATUS: b"",
-            wire.INTENTS: wire.U32.pack(GROUP),
-            wire.SETTLE: wire.U32.pack(GROUP) + random.choice(IDS),
+            wire.INTENTS: b"",
+            wire.OUTCOME: random.choice(IDS),
             random.randrange(20): random.randbytes(random.randrange(40)),
         }
         op = random.choice(list(bodies))
@@ -296,11 +296,9 @@ def member_requests(random: Random) -> list[bytes]:
     numbers = ("0", "48888", "48888", "-8", "88888", "9" * 19, "9" * 30, "", "%C2%B2")
     found = []
     for _ in range(random.randint(1, 3)):
-        group, (one, other) = f"groups/{random.choice((GROUP, GROUP, GROUP, 7))}", random.choices(numbers, k=2)
-        add = f"{group}/members/{one}?timeout_ms={random.choice(('0', '1', '20'))}"
-        path = random.choice(
-            ("status", add, add, f"{group}/leader/{one}", f"{group}/snapshot?index={one}&offset={other}")
-        )
+        one, other = random.choices(numbers, k=2)
+        add = f"members/{one}?timeout_ms={random.choice(('0', '1', '20'))}"
+        path = random.choice(("status", add, add, f"leader/{one}", f"snapshot?index={one}&offset={other}"))
         body = _json(random, {"peer": "127.0.0.1:1", "client": "127.0.0.1:1"})
         found.append(_http(random.choice(("GET", "PUT", "PUT", "DELETE")), f"/quorate/v1/{path}", body))
     return found

@@ -7,7 +7,6 @@ import json
 import random
 import re
 import socket
-import struct
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -128,7 +127,7 @@ def test_many_reads_of_a_large_value_all_complete(cluster: KvCluster) -> None:
 REQUESTS = {
     "gets": (wire.GET, wire.GET_HEAD.pack(0, 0) + b"big", 200),
     "lists": (wire.LIST, wire.LIST_HEAD.pack(0, 0, 0, 0) + wire.pack_range(b"", b""), 200),
-    "watches": (wire.WATCH, wire.WATCH_HEAD.pack(1, 1) + wire.pack_range(b"", b""), 10),
+    "watches": (wire.WATCH, wire.U64.pack(1) + wire.pack_range(b"", b""), 10),
 }
 """The operation, the body and the number of responses to read at the end. Each watch replays the whole history."""
 
@@ -233,14 +232,13 @@ def test_valid_commands_apply_deterministically_and_render() -> None:
                 restorer.finish()
                 other = restorer.machine
                 assert other.digest() == one.digest(), seed
-            shown = [(item, one.leases) for item in one.store.range(b"", b"", one.store.revision, 0)[0]]
-            items_body(shown)
+            items_body(one.store.range(b"", b"", one.store.revision, 0)[0], one.leases)
             SessionCache().sessions(one.leases.values(), one.leases)
     assert accepted >= {commands.CHANGE_ROWS, commands.STAGE, commands.RESTORE}
 
 
 def _write(sock: socket.socket, data: bytes) -> Result:
-    sock.sendall(wire.request(1, wire.WRITE, struct.pack(">II", 1, 0) + data))
+    sock.sendall(wire.request(1, wire.WRITE, wire.U32.pack(0) + data))
     frames = wire.Frames()
     while True:
         for _, status, body in frames.feed(sock.recv(1 << 16)):
@@ -276,7 +274,7 @@ def test_members_survive_random_writes(cluster: KvCluster) -> None:
             prove(sock, KEY.encode())
             frames = wire.Frames(64 << 20)
             for id_, data in enumerate(with_restores(generator, 100, 100 * turn), 1):
-                sock.sendall(wire.request(id_, wire.WRITE, struct.pack(">II", 1, 0) + data))
+                sock.sendall(wire.request(id_, wire.WRITE, wire.U32.pack(0) + data))
                 responses: list[tuple[int, int, bytes]] = []
                 while not responses and (received := sock.recv(1 << 20)):
                     responses = frames.feed(received)

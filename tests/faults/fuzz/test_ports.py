@@ -234,7 +234,7 @@ def test_invalid_admin_requests_found_by_fuzzing(cluster: Cluster, method: str, 
         connection.sock = unix_socket.connect(
             f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", TIMEOUT
         )
-        connection.request(method, f"/quorate/v1/groups/1/{path}", body)
+        connection.request(method, f"/quorate/v1/{path}", body)
         assert connection.getresponse().status == 400
 
 

@@ -32,7 +32,7 @@ def _watch(when: str, point: str) -> None:
 
 
 def transact(coordinator: Coordinator, space: str, action: str, number: int) -> str:
-    """Insert ``number`` into both databases, and with the store's log also into two of its shards."""
+    """Insert ``number`` into both databases, and with the store's log also into two of its keys."""
     timeout = _TIMEOUTS.get(action, _TIMEOUT)
     try:
         with coordinator.transaction(timeout, acknowledge="decided" if action == "early" else None) as tx:

@@ -1,4 +1,4 @@
-"""The long-life workload of the key-value store: three members with two shards, Quorate's client and py-consul."""
+"""The long-life workload of the key-value store: three members, Quorate's client and py-consul."""
 
 import subprocess
 import sys
@@ -15,8 +15,7 @@ from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import CompactedError
 
-SETTINGS = """shards = ["", "m"]
-history = 50
+SETTINGS = """history = 50
 snapshot_mib = 1
 journal_segment_mib = 1
 election_timeout_ms = 3000
@@ -34,7 +33,7 @@ import os, sys
 from quorate.kv.client.sync import Client
 client = Client(sys.argv[1], timeout={TIMEOUT})
 for key in sys.argv[2:]:
-    client.put(key, b"", lease=client.lease({_LEASE_SECONDS}, key=key))
+    client.put(key, b"", lease=client.lease({_LEASE_SECONDS}))
 os._exit(0)
 """
 
@@ -60,7 +59,7 @@ def restart_all(cluster: KvCluster) -> None:
 
 
 def metrics_of(cluster: KvCluster) -> Counter[str]:
-    """Return the metrics of the first member, summed over the shards."""
+    """Return the metrics of the first member."""
     with urllib.request.urlopen(f"http://{cluster.http(1)}/metrics", timeout=TIMEOUT) as response:
         families = text_string_to_metric_families(response.read().decode())
     found = Counter[str]()
@@ -114,13 +113,13 @@ class Store(Workload):
 
     def _write(self, number: int, agent: consul.Consul) -> None:
         value = b"%d " % number
-        for shard in ("data", "more"):
-            large = f"{shard}/large-{number % 4}"
+        for prefix in ("data", "more"):
+            large = f"{prefix}/large-{number % 4}"
             self.model[large] = value.ljust(_LARGE, b".")
             self.client.put(large, self.model[large])
-            self.model[f"{shard}/{number}"] = value
-            assert agent.kv.put(f"{shard}/{number}", value, cas=0)
-            if self.model.pop(old := f"{shard}/{number - _KEYS}", None):
+            self.model[f"{prefix}/{number}"] = value
+            assert agent.kv.put(f"{prefix}/{number}", value, cas=0)
+            if self.model.pop(old := f"{prefix}/{number - _KEYS}", None):
                 assert self.client.delete(old, version=1)
         self.model["data/watched"] = value
         self.client.transact(lambda transaction: transaction.put("data/watched", value))

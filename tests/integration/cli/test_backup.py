@@ -158,19 +158,17 @@ def test_kv_backup_and_restore(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("old", "new")]
     for folder in folders:
         folder.mkdir()
-    settings = 'shards = ["", "m"]'
-    with KvCluster(folders[0], settings=settings) as old, old.client() as store:
+    with KvCluster(folders[0]) as old, old.client() as store:
         store.put("held", b"", lease=store.lease(600).id)
         with Load(lambda number: store.put(f"load/{number:06}", b"%d" % number)).running() as load:
             wait_until(lambda: load.done >= 100, TIMEOUT_S, "100 writes")
             before = load.done
-            assert "2 groups" in quorate("backup", "kv", folders[0], backup)
-        store.put("z", b"in the other shard")
+            assert " bytes" in quorate("backup", "kv", folders[0], backup)
         seen = store.put("load/000000", b"lost")
         running = tmp_path / "running.toml"
         running.write_text((folders[0] / "1.toml").read_text().replace('data_dir = "kv/1/data"', 'data_dir = "none"'))
         assert "a member runs at" in quorate("restore", "kv", running, backup, status=2)
-    new = KvCluster(folders[1], settings=settings, started=False)
+    new = KvCluster(folders[1], started=False)
     for sid in range(1, 4):
         file = folders[1] / f"{sid}.toml"
         file.write_text(new.configuration(sid, False))

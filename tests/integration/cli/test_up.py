@@ -79,7 +79,7 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
             assert (item.value, item.version) == (b"across restarts", 1)
         for address in services["consul"]:
             with urllib.request.urlopen(f"http://{address}/quorate/v1/status") as response:
-                assert len(json.load(response)["groups"][0]["members"]) == 3
+                assert len(json.load(response)["members"]) == 3
         assert second.end()[0] == 0
     finally:
         for one in (first, locals().get("second")):

@@ -40,7 +40,6 @@ from quorate.kv.client import (
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.client.transaction import AsyncTransaction
-from quorate.kv.protocol.commands import DELETE_RANGE, Write
 from quorate.testing import Kv, KvService
 
 
@@ -165,7 +164,7 @@ def test_members_expose_prometheus_metrics(cluster: KvService, kv: Client) -> No
     assert {found["quorate_paxos_leader"].value for found in shown} == {float(leader)}
     assert {found["quorate_kv_keys"].value for found in shown} == {1.0}
     of_leader = shown[leader - 1]
-    assert of_leader["quorate_kv_revision"].labels == {"group": "1"}
+    assert of_leader["quorate_kv_revision"].labels == {}
     assert of_leader["quorate_kv_commands_total"].value >= of_leader["quorate_kv_batches_total"].value > 0
     for found in shown:
         assert found["quorate_paxos_members"].value == 3
@@ -373,37 +372,6 @@ def test_usage_errors_have_clear_messages(cluster: KvService, kv: Client) -> Non
         client.get("k")
 
 
-def test_keys_are_routed_and_cross_shard_commits_rejected() -> None:
-    with running_cluster(kv=Kv(3, config={"shards": '["", "g", "p"]'})) as cluster, store_client(cluster.kv) as kv:
-        for key in ("a", "f", "g", "k", "p", "z"):
-            assert kv.put(key, key.encode()) == 1
-        assert [item.key for item in kv.list()] == ["a", "f", "g", "k", "p", "z"]
-        assert [item.key for item in kv.list(start="f", end="q", limit=3)] == ["f", "g", "k"]
-        kv.commit([exists("a")], [put("b", b""), put("f", b"")])
-        with pytest.raises(RequestRejectedError, match="in several shards"):
-            kv.commit([exists("a")], [put("z", b"")])
-        for prefix in ("f", "fz"):
-            assert kv.commit([], [delete_prefix(prefix)]).versions == [1 if prefix == "f" else 0]
-        with pytest.raises(RequestRejectedError, match="in several shards"):
-            kv.commit([], [Write(DELETE_RANGE, b"a", b"h")])
-        with pytest.raises(RequestRejectedError, match="in several shards"):
-            kv.commit([], [Write(DELETE_RANGE, b"a", b"")])
-        assert kv.commit([], [Write(DELETE_RANGE, b"p", b"")]).versions == [2]
-        kv.commit([], [put("p", b""), put("z", b"")])
-        with pytest.raises(RequestRejectedError, match="a watch must stay within one shard"):
-            next(kv.watch(start="a", end="z"))
-
-        def cross_shard(transaction: Transaction) -> None:
-            transaction.get("a")
-            transaction.put("z", b"")
-
-        with pytest.raises(UsageError, match="in another shard"):
-            kv.transact(cross_shard)
-        with kv.lease(30, key="z") as lease:
-            kv.put("zz", b"", lease=lease)
-        assert kv.get("zz") is None
-
-
 @pytest.mark.slow
 def test_sessions_survive_leader_failures(tmp_path: Path) -> None:
     """Every increment is applied exactly once while leaders are killed."""
@@ -517,12 +485,12 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
             kv.put(f"k{number}", b"x")
         status, out, _ = quorate(cluster, "member", "list")
         assert status == 0
-        assert [line.split()[1] for line in out.splitlines()[1:]] == ["1", "2", "3"]
+        assert [line.split()[0] for line in out.splitlines()[1:]] == ["1", "2", "3"]
         cluster.kill(3)
         cluster.start(4, join=True)
         status, out, err = quorate(cluster, "member", "replace", "3", "4", *cluster.options(4))
         assert (status, err) == (0, "")
-        assert [line.split()[1] for line in out.splitlines()[1:]] == ["1", "2", "4"]
+        assert [line.split()[0] for line in out.splitlines()[1:]] == ["1", "2", "4"]
         assert quorate(cluster, "member", "lead", "4")[0] == 0
         assert cluster.steady() == 4
         cluster.kill(1)
@@ -533,7 +501,7 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         cluster.start(1)
         status, out, err = quorate(cluster, "member", "remove", "1")
         assert (status, err) == (0, "")
-        assert [line.split()[1] for line in out.splitlines()[1:]] == ["2", "4"]
+        assert [line.split()[0] for line in out.splitlines()[1:]] == ["2", "4"]
         assert kv.put("after", b"") == 3
         status, _, err = quorate(cluster, "member", "add", "99", *cluster.options(5), "--timeout", "1")
         assert status == 1

@@ -111,7 +111,7 @@ def test_store_and_http(platform: Platform) -> None:
         )
         for op, body, expected in (
             (wire.GET, head + b"bug", wire.REFUSED),
-            (wire.WRITE, wire.TWO_U32.pack(0, 0) + put, wire.UNKNOWN),
+            (wire.WRITE, wire.U32.pack(0) + put, wire.UNKNOWN),
             (wire.GET, head + b"other", wire.DONE),
         ):
             store.sendall(wire.request(1, op, body))

@@ -47,13 +47,13 @@ def test_recovery_finishes_the_transaction(store: KvService, tmp_path: Path) -> 
     crash_coordinator(write_twice, store.hosts, log, after="log: dec*", skip=1)
     with store_client(store) as client, coordinator_of(store.hosts, log) as coordinator:
         assert len(client.list("decided/0/")) == 2
-        assert len(client.coordinator.held(group=1)) == 2, "both branches of the second transaction are prepared"
+        assert len(client.coordinator.held()) == 2, "both branches of the second transaction are prepared"
         wait_until(lambda: not ((one := coordinator.sweep()).in_doubt or one.unreachable), TIMEOUT_S, "recovery")
         assert len(client.list("decided/1/")) == 2
 
 
 def test_the_requests_of_a_step_are_not_counted(store: KvService, tmp_path: Path) -> None:
-    """The store's participant gives its request to a shard the name of the step."""
+    """The store's participant gives its request to the store the name of the step."""
     crash_coordinator(write_twice, store.hosts, tmp_path / "second", before="left: prepare", skip=1)
     with store_client(store) as client:
         assert [item.key for item in client.list("second/")] == ["second/0/left", "second/0/right"]

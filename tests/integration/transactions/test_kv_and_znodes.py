@@ -69,7 +69,7 @@ class Stores:
         return int(value), 0 if item is None else int(item.value)
 
     def prepared(self) -> int:
-        return sum(len(self.kv.coordinator.held(group)) for group in self.kv.coordinator.groups())
+        return len(self.kv.coordinator.held())
 
 
 @pytest.fixture

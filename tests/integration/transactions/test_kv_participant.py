@@ -1,11 +1,9 @@
-"""Tests of Quorate's key-value store as a participant: across shards, with other participants, and with an external
-log.
+"""Tests of Quorate's key-value store as a participant, and of ``tx.kv``, whose keys commit with the decision.
 
-A coordinator crash is simulated by abandoning the transaction. Readers, writers or recovery then resolve it.
+A coordinator crash is simulated by abandoning the transaction. Recovery then resolves it.
 """
 
 import asyncio
-import itertools
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,17 +17,17 @@ from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.clusters import http_addresses, running_cluster, store_client
 from tests.support.decisions import stored_records
+from tests.support.intents import SPACE, Steps
 from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
-from tests.support.shards import SHARD_STARTS, SPACE, Steps
 
-from quorate import testing
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client import LockedError, put
 from quorate.kv.client.errors import DeadlineExceededError
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
+from quorate.kv.protocol.lock_wait import LockWait
 from quorate.optimistic import retry
 from quorate.testing import KvService
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
@@ -37,7 +35,6 @@ from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.participants.kv import STORE
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
@@ -45,9 +42,10 @@ from quorate.transactions.sync import Coordinator
 pytestmark = pytest.mark.slow
 
 KEYS = ("a", "n", "z")
-"""Keys in three different shards, none of which holds the decisions."""
-DECISION_SHARD_KEY = "quorate/other"
-"""A key in the shard that holds the decisions."""
+STORE = "store"
+"""The store as a participant. The tests write KEYS through it."""
+ATTACHED_KEY = "other"
+"""A key that the tests write through ``tx.kv``."""
 
 
 class SimulatedCrash(BaseException):
@@ -56,7 +54,7 @@ class SimulatedCrash(BaseException):
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=testing.Kv(3, config={"shards": SHARD_STARTS})) as running:
+    with running_cluster(kv=3) as running:
         yield running.kv
 
 
@@ -70,7 +68,7 @@ def kv(cluster: KvService) -> Iterator[Client]:
         for key in KEYS:
             client.put(key, b"old")
         yield client
-        assert [held for group in client.coordinator.groups() for held in client.coordinator.held(group)] == []
+        assert client.coordinator.held() == []
 
 
 def values(kv: Client, *keys: str) -> list[bytes | None]:
@@ -78,6 +76,7 @@ def values(kv: Client, *keys: str) -> list[bytes | None]:
 
 
 def coordinator(cluster: KvService, **options: Any) -> Coordinator:
+    options.setdefault("participants", [Kv(STORE, cluster.hosts)])
     return Coordinator(cluster.hosts, space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT, **options)
 
 
@@ -103,16 +102,16 @@ def slow_coordinator_clock() -> Iterator[None]:
 
 @contextmanager
 def no_wait_for_locks() -> Iterator[None]:
-    """Let an hour pass between a client's attempts to write a locked key, so that it needs no short timeout."""
-    with patch("quorate.kv.client.intent_resolver.time", Mock(time=itertools.count(0.0, 3600.0).__next__)):
+    """Let a client give up at once on a locked key, so that it needs no short timeout."""
+    with patch.object(LockWait, "next_pause", return_value=None):
         yield
 
 
-def shard_outcomes(kv: Client, gtid: str) -> list[int]:
-    return [kv.coordinator.outcome(group, f"{gtid}/{STORE}")[0] for group in kv.coordinator.groups(KEYS)]
+def outcome(kv: Client, gtid: str) -> int:
+    return kv.coordinator.outcome(f"{gtid}/{STORE}")[0]
 
 
-# ---- Across the shards of the store that holds the decisions
+# ---- The store that holds the decisions
 
 
 def test_conflicting_transactions_are_retried(kv: Client, cluster: KvService, bank: Bank) -> None:
@@ -129,27 +128,25 @@ def test_conflicting_transactions_are_retried(kv: Client, cluster: KvService, ba
     assert bank.pg_run("select count(*) from orders") == [(20,)]
 
 
-def test_cross_shard_transaction_commits(kv: Client, cluster: KvService) -> None:
+def test_keys_commit_with_the_decision(kv: Client, cluster: KvService) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point) if when == "before" else None) as co:
         with co.transaction() as tx:
             assert [tx.kv.get(key) for key in KEYS] == [b"old"] * 3
-            assert tx.kv.get(DECISION_SHARD_KEY) is None
-            for key in (*KEYS, DECISION_SHARD_KEY):
+            for key in KEYS:
                 tx.kv.put(key, b"new")
         assert tx.state == "committed"
-    assert points.count(f"{STORE}: prepare") == points.count(f"{STORE}: commit") == 3 + 1
+    assert not any("prepare" in point for point in points)
     assert points.count("log: commit") == 1
-    assert values(kv, *KEYS, DECISION_SHARD_KEY) == [b"new"] * 4
-    assert shard_outcomes(kv, tx.gtid) == [commands.COMMITTED] * 3
+    assert values(kv) == [b"new"] * 3
 
 
-def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvService) -> None:
-    async def work() -> str:
+def test_keys_commit_with_asyncio(kv: Client, cluster: KvService) -> None:
+    async def work() -> None:
         async with AsyncCoordinator(cluster.hosts, space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as co:
             async with co.transaction() as tx:
                 assert [await tx.kv.get(key) for key in KEYS] == [b"old"] * 3
-                for key in (*KEYS, DECISION_SHARD_KEY):
+                for key in KEYS:
                     tx.kv.put(key, b"new")
                 tx.kv.delete("z")
             forgetful = co.transaction()
@@ -161,22 +158,19 @@ def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvSer
             lost.kv.put("a", b"newest", version=1)
             with pytest.raises(AbortedError, match="conflict: a is at version 2"):
                 await lost.commit()
-            assert shard_outcomes(kv, lost.gtid)[:2] == [commands.ABORTED] * 2
-            return tx.gtid
 
-    gtid = asyncio.run(work())
-    assert values(kv, *KEYS, DECISION_SHARD_KEY) == [b"new", b"new", None, b"new"]
-    assert shard_outcomes(kv, gtid) == [commands.COMMITTED] * 3
+    asyncio.run(work())
+    assert values(kv) == [b"new", b"new", None]
 
 
-@pytest.mark.parametrize("key", [*KEYS, DECISION_SHARD_KEY])
-def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvService, key: str) -> None:
+@pytest.mark.parametrize("key", ["a", ATTACHED_KEY])
+def test_reads_are_validated(kv: Client, cluster: KvService, key: str) -> None:
     with coordinator(cluster) as co:
         tx = co.transaction()
-        for each in (*KEYS, DECISION_SHARD_KEY):
-            tx.kv.get(each)
+        tx.kv.get(ATTACHED_KEY)
+        tx.enlist(STORE).get("a")
         tx.kv.put("b", b"mine")
-        tx.kv.put("y", b"mine")
+        tx.enlist(STORE).put("y", b"mine")
         kv.put(key, b"theirs")
         with pytest.raises(AbortedError, match="conflict"):
             tx.commit()
@@ -188,65 +182,35 @@ def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvService) -
     refused: list[LockedError] = []
 
     def between(when: str, point: str) -> None:
-        # The shards prepare concurrently, so only now are both known to hold their locks.
         if (when, point) == ("before", "log: commit"):
             with no_wait_for_locks(), pytest.raises(LockedError) as raised:
                 kv.put("n", b"theirs")
             refused.append(raised.value)
 
     with coordinator(cluster, watch=between) as co, co.transaction() as tx:
-        tx.kv.get("n")
+        tx.enlist(STORE).get("n")
         tx.kv.put("a", b"mine")
     assert refused
     assert values(kv, "a", "n") == [b"mine", b"old"]
 
 
-def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvService) -> None:
-    points: list[str] = []
-    with coordinator(cluster, watch=lambda when, point: points.append(point)) as co:
-        with co.transaction() as tx:
-            tx.kv.get("n")
-            tx.kv.put("na", b"new")
-            tx.kv.put("nb", b"new")
-        lost = co.transaction()
-        lost.kv.put("na", b"newer", version=7)
-        with pytest.raises(AbortedError, match="conflict"):
-            lost.commit()
-    assert "log: commit" not in points
-    assert values(kv, "na", "nb") == [b"new"] * 2
-    # the ID is valid
-    assert kv.coordinator.decisions(kv.get, KvLog(kv, SPACE).key(parse(tx.gtid))) is None  # type: ignore[arg-type]
-    assert shard_outcomes(kv, lost.gtid)[1] == commands.ABORTED
-
-
-def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster: KvService) -> None:
-    points: list[str] = []
-    with coordinator(cluster, watch=lambda when, point: points.append(point)) as co, co.transaction() as tx:
-        tx.kv.put(DECISION_SHARD_KEY, b"new")
-    assert not any("prepare" in point for point in points)
-    assert values(kv, DECISION_SHARD_KEY) == [b"new"]
-
-
 def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: KvService) -> None:
-    def applied() -> list[int]:
+    def applied() -> int:
         """Ask all members, because a follower may not have applied the fixture's writes yet."""
-        return [
-            max((group_status(address, group) or {}).get("applied", 0) for address in http_addresses(cluster))
-            for group in (1, 2, 4)
-        ]
+        return int(max((group_status(address) or {}).get("applied", 0) for address in http_addresses(cluster)))
 
     before = applied()
     with coordinator(cluster) as co:
         tx = co.transaction()
         tx.kv.put("a", b"new")
-        tx.kv.put("n", b"new")
+        tx.enlist(STORE).put("n", b"new")
         tx.rollback()
         with co.transaction() as nothing:
             assert nothing.kv is not None
     assert nothing.state == "committed"
     assert values(kv) == [b"old"] * 3
-    assert shard_outcomes(kv, tx.gtid) == [commands.UNDECIDED] * 3
-    assert applied() == before != [0] * 3
+    assert outcome(kv, tx.gtid) == commands.UNDECIDED
+    assert applied() == before != 0
 
 
 # ---- Coordinator crashes
@@ -262,48 +226,31 @@ def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: Kv
         ("after", f"{STORE}: commit", True),
     ],
 )
-@pytest.mark.parametrize("by", ["readers", "writers", "recovery"])
 def test_transaction_of_a_crashed_coordinator_is_resolved(
-    kv: Client, cluster: KvService, when: str, point: str, committed: bool, by: str
+    kv: Client, cluster: KvService, when: str, point: str, committed: bool
 ) -> None:
     dead = coordinator(cluster, watch=crash_at(point, when))
     # An undecided transaction is aborted only after its deadline.
     with nullcontext() if committed else slow_coordinator_clock():
         tx = dead.transaction()
-        for key in (*KEYS, DECISION_SHARD_KEY):
-            tx.kv.put(key, b"new")
+        tx.kv.put(ATTACHED_KEY, b"new")
+        for key in KEYS:
+            tx.enlist(STORE).put(key, b"new")
         with pytest.raises(SimulatedCrash):
             tx.commit()
     if (when, point) != ("after", f"{STORE}: commit"):
-        assert commands.PREPARED in shard_outcomes(kv, tx.gtid)
-    expected = b"new" if committed else b"old"
-    expected_in_decision_shard = b"new" if committed else None
-    if by == "readers":
-        # A decided transaction is resolved immediately, an undecided one after its timeout.
-        assert values(kv, *KEYS, DECISION_SHARD_KEY) == [expected] * 3 + [expected_in_decision_shard]
-        if not committed:
-            wait_until(
-                lambda: bool(values(kv)) and commands.PREPARED not in shard_outcomes(kv, tx.gtid),
-                30.0,
-                "the transaction aborts",
-            )
-    elif by == "writers":
-        for key in KEYS:
-            assert kv.put(key, b"later") == (3 if committed else 2)
-        assert values(kv, DECISION_SHARD_KEY) == [expected_in_decision_shard]
-    else:
-        with coordinator(cluster) as other:
+        assert outcome(kv, tx.gtid) == commands.PREPARED
+    with coordinator(cluster) as other:
 
-            def swept() -> bool:
-                report = other.sweep()
-                assert not report.heuristic
-                assert not report.foreign
-                return commands.PREPARED not in shard_outcomes(kv, tx.gtid)
+        def swept() -> bool:
+            report = other.sweep()
+            assert not report.heuristic
+            assert not report.foreign
+            return outcome(kv, tx.gtid) != commands.PREPARED
 
-            wait_until(swept, 30.0, "recovery finishes it")
-        assert values(kv, *KEYS, DECISION_SHARD_KEY) == [expected] * 3 + [expected_in_decision_shard]
-    found = {commands.COMMITTED} if committed else {commands.ABORTED, commands.UNDECIDED}
-    assert set(shard_outcomes(kv, tx.gtid)) <= found
+        wait_until(swept, 30.0, "recovery finishes it")
+    assert values(kv, *KEYS, ATTACHED_KEY) == ([b"new"] * 4 if committed else [b"old", b"old", b"old", None])
+    assert outcome(kv, tx.gtid) == (commands.COMMITTED if committed else commands.ABORTED)
     dead.close()
 
 
@@ -314,7 +261,7 @@ def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvService) -> None
         with coordinator(cluster) as other:
             branch = Branch(parse(tx.gtid), STORE)  # type: ignore[arg-type]  # the ID is valid
             tx.kv.put("a", b"new")
-            tx.kv.put("n", b"new")
+            tx.enlist(STORE).put("n", b"new")
             # Recovery does this for a transaction that it decided to abort.
             other.executor.run(other.engine.participants[STORE].rollback(branch))
         with pytest.raises(AbortedError, match="aborted before it was prepared"):
@@ -322,58 +269,34 @@ def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvService) -> None
     assert values(kv) == [b"old"] * 3
 
 
-def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvService) -> None:
-    def sleep(when: str, point: str) -> None:
-        if (when, point) == ("before", "log: commit"):
-            (held,) = {
-                found.id: found for group in kv.coordinator.groups(KEYS) for found in kv.coordinator.held(group)
-            }.values()
-            wait_until(
-                lambda: bool(values(kv)) and kv.coordinator.outcome(1, held.id)[0] == commands.ABORTED,
-                30.0,
-                "a reader aborts the transaction",
-            )
-
-    with coordinator(cluster, watch=sleep) as co, slow_coordinator_clock():
-        tx = co.transaction()
-        for key in KEYS:
-            tx.kv.put(key, b"new")
-        with pytest.raises(AbortedError, match="undecided, and its time is up"):
-            tx.commit()
-    assert values(kv) == [b"old"] * 3
-
-
 def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvService) -> None:
     """Each transaction holds the key that the other needs. The younger one fails, and the older one continues."""
-    older, younger = Steps(kv, timeout=30.0, random=1), Steps(kv, timeout=30.0, random=2)
-    older.gtid.text, younger.gtid.text = sorted((older.gtid.text, younger.gtid.text))
-    for steps in (older, younger):
-        steps.id, steps.decision = f"{steps.gtid.text}/{STORE}", steps.log.key(steps.gtid)
+    older, younger = sorted((Steps(kv), Steps(kv)), key=lambda steps: steps.id)
     older.prepare("a")
     younger.prepare("n")
     began = time.monotonic()
+    younger.id += "2"
     with pytest.raises(LockedError):
         younger.prepare("a")
     assert time.monotonic() - began < 20.0
-    younger.decide(Decision.ABORT)
-    older.prepare("n")
-    older.decide()
-    assert values(kv, "a", "n") == [b"new"] * 2
+    younger.id = younger.id[:-1]
+    younger.finish(commit=False)
+    older.finish()
+    assert values(kv, "a", "n") == [b"new", b"old"]
 
 
-def test_locked_key_in_the_decision_shard_aborts(kv: Client, cluster: KvService) -> None:
+def test_locked_key_of_the_decision_aborts(kv: Client, cluster: KvService) -> None:
     """The decision cannot be written while an older transaction locks a key of its write set."""
     other = Steps(kv, timeout=30.0)
-    (group,) = kv.coordinator.groups([DECISION_SHARD_KEY])
-    kv.coordinator.prepare(group, other.id, other.decision, other.gtid.deadline, [], [_put(DECISION_SHARD_KEY)])
+    other.prepare(ATTACHED_KEY, value=b"theirs")
     with coordinator(cluster) as co:
         tx = co.transaction(timeout=20)
-        tx.kv.put(DECISION_SHARD_KEY, b"mine")
+        tx.kv.put(ATTACHED_KEY, b"mine")
         tx.kv.put("a", b"mine")
         with pytest.raises(AbortedError, match=f"locked by transaction {other.gtid.text}"):
             tx.commit()
-    other.decide()
-    assert values(kv, DECISION_SHARD_KEY, "a") == [b"theirs", b"old"]
+    other.finish()
+    assert values(kv, ATTACHED_KEY, "a") == [b"theirs", b"old"]
 
 
 def _put(key: str) -> Write:
@@ -394,6 +317,7 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_p
             assert [store.get(key) for key in KEYS] == [b"old"] * 3
             for key in KEYS:
                 store.put(key, b"new")
+            tx.prepare()
         lost = co.transaction()
         store = lost.enlist("inventory")
         store.put("a", b"no", version=7)
@@ -407,7 +331,7 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_p
         report = co.sweep()
         assert (report.unreachable, report.heuristic, report.in_doubt, report.foreign) == ({}, [], [], [])
         (record,) = [found for found in stored_records(co) if found.gtid.text == tx.gtid]
-    assert {branch.participant: branch.token for branch in record.branches} == {"inventory": "1,2,4"}
+    assert {branch.participant: branch.token for branch in record.branches} == {"inventory": ""}
     assert values(kv) == [b"one", b"new", b"new"]
 
 
@@ -450,9 +374,10 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
         store = tx.enlist("inventory")
         for key in KEYS:
             store.put(key, expected)
+        tx.prepare()
         with pytest.raises(SimulatedCrash):
             tx.commit()
-        with no_wait_for_locks(), pytest.raises(LockedError, match=f"{tx.gtid}, whose decision is stored elsewhere"):
+        with no_wait_for_locks(), pytest.raises(LockedError, match=f"{tx.gtid}"):
             kv.put("a", b"mine")
         with Coordinator(
             tmp_path / "log",
@@ -467,7 +392,7 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
         dead.close()
 
 
-def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, tmp_path: Path) -> None:
     dead = Coordinator(
         tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
         watch=crash_at("inventory: prepare", "after"),
@@ -478,7 +403,7 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvServic
         for key in KEYS:
             store.put(key, b"new")
         with pytest.raises(SimulatedCrash):
-            tx.commit()
+            tx.prepare()
     with Coordinator(
         tmp_path / "log",
         [Kv("inventory", cluster.addresses)],
@@ -488,25 +413,24 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvServic
     ) as co:
         wait_until(lambda: co.sweep().aborted == [(tx.gtid, "inventory")], 30.0, "recovery aborts it")
     dead.close()
-    for key, group in zip((*KEYS, DECISION_SHARD_KEY), kv.coordinator.groups((*KEYS, DECISION_SHARD_KEY)), strict=True):
-        with pytest.raises(QuorateError, match="aborted before it was prepared"):
-            kv.coordinator.prepare(group, f"{tx.gtid}/inventory", "", 0.0, [], [_put(key)])
+    with pytest.raises(QuorateError, match="aborted before it was prepared"):
+        kv.coordinator.prepare(f"{tx.gtid}/inventory", 0.0, [], [_put("a")])
     assert values(kv) == [b"old"] * 3
 
 
 def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvService) -> None:
     def operator(when: str, point: str) -> None:
         if (when, point) == ("after", "log: commit"):
-            (held,) = kv.coordinator.held(kv.coordinator.groups(["n"])[0])
-            kv.coordinator.finish(held.group, held.id, False, held.deadline)
+            (held,) = kv.coordinator.held()
+            kv.coordinator.finish(held.id, False, held.deadline)
 
     with coordinator(cluster, watch=operator) as co:
         tx = co.transaction()
-        for key in KEYS:
-            tx.kv.put(key, b"new")
+        tx.kv.put("a", b"new")
+        tx.enlist(STORE).put("n", b"new")
         with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but {STORE} rolled back"):
             tx.commit()
-    assert values(kv) == [b"new", b"old", b"new"]
+    assert values(kv) == [b"new", b"old", b"old"]
 
 
 # ---- One-phase commit and lost responses
@@ -549,8 +473,7 @@ def test_outcome_is_queried_after_a_lost_one_phase_response(
     # The outcome is final.
     with nullcontext() if done else pytest.raises(QuorateError):
         assert (
-            kv.coordinator.prepare(2, f"{tx.gtid}/inventory", "", 0.0, [], [_put("n")], at_once=True)[0]
-            == commands.COMMITTED
+            kv.coordinator.prepare(f"{tx.gtid}/inventory", 0.0, [], [_put("n")], at_once=True)[0] == commands.COMMITTED
         )
     assert values(kv)[1] == (b"new" if done else b"old")
 
@@ -559,16 +482,15 @@ def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvService) -> None
     with coordinator(cluster, keep=0.001) as co:
         tx = co.transaction(timeout=30.0)
         for key in KEYS:
-            tx.kv.put(key, b"new")
+            tx.enlist(STORE).put(key, b"new")
         tx.commit()
-        branch = Branch(parse(tx.gtid), STORE, "1,2,4")  # type: ignore[arg-type]  # the ID is valid
+        branch = Branch(parse(tx.gtid), STORE)  # type: ignore[arg-type]  # the ID is valid
         participant = co.engine.participants[STORE]
         assert co.executor.run(participant.outcome(branch)) is Outcome.COMMITTED
-        assert co.executor.run(participant.outcome(Branch(branch.gtid, STORE))) is Outcome.COMMITTED
         co.executor.run(participant.tidy(branch.gtid.deadline + 120, SPACE))
         assert co.executor.run(participant.outcome(branch)) is Outcome.UNKNOWN
         with pytest.raises(QuorateError, match="aborted before it was prepared"):
-            kv.coordinator.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
+            kv.coordinator.prepare(f"{tx.gtid}/{STORE}", branch.gtid.deadline, [], [_put("a")])
 
 
 def test_usage_errors(kv: Client, cluster: KvService, tmp_path: Path) -> None:
@@ -580,14 +502,8 @@ def test_usage_errors(kv: Client, cluster: KvService, tmp_path: Path) -> None:
         AsyncCoordinator(tmp_path / "log", [Kv("inventory", kv)])
     with pytest.raises(UsageError, match="is not registered with a coordinator"):
         assert Kv("inventory", "127.0.0.1:1").client
-    with (
-        coordinator(cluster) as co,
-        co.transaction() as tx,
-        pytest.raises(UsageError, match="takes part automatically"),
-    ):
-        tx.enlist(STORE)
     with pytest.raises(UsageError, match=f"there are two participants named '{STORE}'"):
-        coordinator(cluster, participants=[Kv(STORE, kv)])
+        coordinator(cluster, participants=[Kv(STORE, kv), Kv(STORE, kv)])
 
 
 def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> None:

@@ -69,7 +69,7 @@ def test_catalog_lists_are_shared_and_equal_those_of_an_empty_cache() -> None:
 
 
 def test_list_of_keys_is_shared_until_a_key_changes() -> None:
-    with VirtualConsul(groups=2) as cluster:
+    with VirtualConsul() as cluster:
         expected: set[str] = set()
         for key in ("a/1", "z/1", "a/2", "z/1", "a/1", "z/1"):
             cluster.request(1, "DELETE" if key in expected else "PUT", f"/v1/kv/{key}", "x")
@@ -107,4 +107,4 @@ _NUMBERS = st.integers(0, (1 << 64) - 1)
 def test_items_are_encoded_as_the_json_encoder_does(items: list[StoredItem]) -> None:
     leases = {1: StoredLease(1, 0, 0, 0, b"", 0)}
     expected = json.dumps([item_json(item, leases) for item in items], separators=(",", ":")).encode()
-    assert items_body([(item, leases) for item in items]) == expected
+    assert items_body(items, leases) == expected

@@ -63,12 +63,6 @@ def test_keys_and_the_catalog_change_together_or_not_at_all(servers: VirtualServ
     assert ports(servers) == {"new": 0, "web": 0}
 
 
-def test_keys_of_another_shard_cannot_change_with_the_catalog() -> None:
-    with VirtualServers(groups=2) as servers:
-        assert servers.request(1, "PUT", "/v1/txn", [node("set"), {"KV": {"Verb": "set", "Key": "z"}}]).status == 400
-        assert servers.get("catalog/node/a") is None
-
-
 def test_lost_reply_is_not_reported_as_a_conflict(servers: VirtualServers) -> None:
     servers.put("txn", [service("set", "new", ID="first")])
     follower = max(servers.followers)

@@ -22,7 +22,7 @@ def put(catalog: Catalog, record: Record) -> None:
     ],
 )
 def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: str) -> None:
-    with VirtualConsul(groups=2) as consul:
+    with VirtualConsul() as consul:
         index = consul.request(1, "GET", f"/v1/{query}").index
         parked = consul.send(2, "GET", f"/v1/{query}&index={index}")
         consul.advance(1)
@@ -35,8 +35,7 @@ def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: st
 
 @pytest.mark.parametrize("query", ["kv/b?", "kv/b/?recurse", "kv/gone/?keys", "kv/?recurse", "kv/y/?recurse"])
 def test_a_query_returns_as_soon_as_a_fresh_read_has_a_higher_index(query: str) -> None:
-    """The store has two shards. The keys from "m" on are in the second."""
-    with VirtualConsul(groups=2) as consul:
+    with VirtualConsul() as consul:
         for method in ("PUT", "DELETE"):
             consul.request(1, method, "/v1/kv/gone/1")
         for write in ("PUT kv/a", "PUT session/create", "PUT kv/z", "DELETE kv/z", "PUT kv/b", "DELETE kv/b"):

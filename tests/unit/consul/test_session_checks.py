@@ -3,13 +3,12 @@
 from collections.abc import Iterator
 
 import pytest
-from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
 
 @pytest.fixture
 def servers() -> Iterator[VirtualServers]:
-    with VirtualServers(groups=2) as servers:
+    with VirtualServers() as servers:
         for node in "ab":
             report(servers, node)
         yield servers
@@ -22,10 +21,10 @@ def report(servers: VirtualServers, node: str, serf: str = "passing", web: str =
 
 
 def lock(servers: VirtualServers, node: str, **fields: object) -> None:
-    """Create a session through the node's agent, and lock one key in each shard."""
+    """Create a session through the node's agent, and lock two keys."""
     session = servers.put("session/create", fields or {"ServiceChecks": [{"ID": "up"}]}, node=node)["ID"]
-    for shard in "az":
-        assert servers.put(f"kv/{shard}/{node}?acquire={session}")
+    for prefix in "az":
+        assert servers.put(f"kv/{prefix}/{node}?acquire={session}")
 
 
 def locked(servers: VirtualServers) -> set[str]:
@@ -61,20 +60,10 @@ def test_a_session_ends_in_the_entry_that_fails_its_check(servers: VirtualServer
     query = {"Session": servers.get("session/list")[0]["ID"], "Service": {"Service": "web"}}
     id_ = servers.request(1, "POST", "/v1/query", query).json["ID"]
     report(servers, "a", web="critical")
-    machine = servers.stores[1].first.machine
+    machine = servers.stores[1].service.machine
     assert not machine.leases
     assert not machine.store.current[b"a/a"].holder
     assert servers.request(1, "GET", f"/v1/query/{id_}").status == 404
-
-
-def test_the_other_shards_follow_after_a_restart(servers: VirtualServers) -> None:
-    lock(servers, "a")
-    servers.send(1, "PUT", "/v1/catalog/deregister", {"Node": "a"})
-    servers.until(lambda: any(not one.first.machine.leases for one in servers.stores.values()), "the session ends")
-    for sid in MEMBERS:
-        servers.restart(sid)
-    servers.advance(8)
-    assert not locked(servers)
 
 
 def test_session_that_races_with_the_failure_does_not_survive(servers: VirtualServers) -> None:
@@ -127,8 +116,8 @@ def test_agentless_session_outlives_the_services(servers: VirtualServers, caplog
 def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualServers) -> None:
     lock(servers, "a")
     session = servers.put("session/create")["ID"]
-    for shard in "az":
-        assert servers.put(f"kv/{shard}/agentless?acquire={session}")
+    for prefix in "az":
+        assert servers.put(f"kv/{prefix}/agentless?acquire={session}")
     servers.put("catalog/deregister", {"Node": servers.get(f"session/info/{session}")[0]["Node"]}, 2)
     servers.advance(0.1)
     assert locked(servers) == {"a/a", "z/a"}

@@ -33,7 +33,7 @@ def save(servers: VirtualServers) -> bytes:
 
 
 def stages(servers: VirtualServers, sid: int) -> int:
-    return sum(len(staged.bodies) for staged in servers.stores[sid].first.machine.staged.values())
+    return sum(len(staged.bodies) for staged in servers.stores[sid].service.machine.staged.values())
 
 
 def value(servers: VirtualServers, key: str) -> bytes:
@@ -61,7 +61,7 @@ def test_a_restore_survives_the_loss_of_the_leader_and_is_seen_at_once(servers: 
 
     def finished() -> bool:
         for sid, store in servers.stores.items():
-            item = store.first.machine.store.current.get(b"a")
+            item = store.service.machine.store.current.get(b"a")
             if item is not None and item.modified > SKIPPED:
                 assert item.value == b"saved"
                 assert "n" not in servers.registries[sid].catalog.nodes()
@@ -72,7 +72,7 @@ def test_a_restore_survives_the_loss_of_the_leader_and_is_seen_at_once(servers: 
     servers.put("kv/b", "later")
     servers.advance(5)
     assert value(servers, "a") == b"saved"
-    assert len({store.first.machine.digest() for store in servers.stores.values()}) == 1
+    assert len({store.service.machine.digest() for store in servers.stores.values()}) == 1
 
 
 def test_a_restore_whose_member_dies_changes_nothing_and_is_forgotten(servers: VirtualServers) -> None:
@@ -102,11 +102,6 @@ def test_a_file_with_an_invalid_record_changes_nothing(servers: VirtualServers) 
     servers.put("kv/a", "newer")
     assert servers.request(1, "PUT", "/v1/snapshot", file).status == 400
     assert value(servers, "a") == b"newer"
-
-
-def test_a_store_with_several_shards_has_no_snapshots() -> None:
-    with VirtualServers(groups=2) as servers:
-        assert servers.request(1, "GET", "/v1/snapshot").status == 501
 
 
 def test_a_member_with_a_stale_store_does_not_end_a_restored_session(servers: VirtualServers) -> None:

@@ -52,7 +52,7 @@ def prepare(
     at_once: bool = False,
 ) -> Result:
     body = commit_body(conditions, writes)
-    return do(machine, PREPARE, commands.prepare_body(id_, DECISION, deadline, body, at_once))
+    return do(machine, PREPARE, commands.prepare_body(id_, deadline, body, at_once))
 
 
 def finish(machine: KvStateMachine, id_: bytes, committed: bool, until: int = MINUTE) -> Result:

@@ -14,7 +14,6 @@ id = 2
 data_dir = "data"
 
 [kv]
-shards = ["", "m"]
 
 [[kv.members]]
 id = 1
@@ -40,7 +39,7 @@ def test_valid_file_is_parsed(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(GOOD)
     config = load(str(path))
-    assert (config.sid, config.data_dir, config.shards) == (2, str(tmp_path / "data"), (b"", b"m"))
+    assert (config.sid, config.data_dir) == (2, str(tmp_path / "data"))
     assert config.address("client") == ("10.0.0.2", 7002)
 
 
@@ -60,13 +59,7 @@ def test_heartbeats_are_rare_only_if_the_timeouts_allow_it(tmp_path: Path, line:
         ("id = 2\ndata", "id = 3\ndata", "node.id: 3 is not listed in kv.members"),
         ("id = 2\ndata", "ids = 2\ndata", "node.id is missing"),
         ("id = 2\npeer", "id = 1\npeer", "two members have the same id"),
-        ('["", "m"]', '["m", ""]', "kv.shards: expected 1 to"),
-        ('["", "m"]', '["a"]', "kv.shards: expected 1 to"),
-        (
-            '["", "m"]',
-            '["", "quorate/txn/shop"]',
-            "kv.shards: 'quorate/txn/shop' would split the decisions of transactions",
-        ),
+        ("[kv]", '[kv]\nshards = ["", "m"]', "kv.shards is not known; the keys here are"),
         ("[kv]", "[kv]\nhistroy = 3", "kv.histroy is not known; the keys here are"),
         ("[kv]", "[kv]\nelection_timeout_ms = 100", "is too short for a heartbeat every 50 ms"),
         ('"10.0.0.2:8500"', '"10.0.0.2"', 'kv.members[1].http: expected "host:port"'),
@@ -92,12 +85,6 @@ def test_invalid_setting_names_file_and_key(old: str, new: str, message: str, tm
         load(str(path))
     assert str(raised.value).startswith(f"{path}: ")
     assert message in str(raised.value)
-
-
-def test_decision_keys_may_have_their_own_shard(tmp_path: Path) -> None:
-    path = tmp_path / "node.toml"
-    path.write_text(GOOD.replace('["", "m"]', '["", "quorate/txn/", "quorate/txn0"]'))
-    assert load(str(path)).shards == (b"", b"quorate/txn/", b"quorate/txn0")
 
 
 def test_consul_settings_use_consul_names_and_defaults(tmp_path: Path) -> None:

@@ -1,6 +1,8 @@
 """Client connections of the key-value server: stalled, slow and expensive requests."""
 
 import tracemalloc
+from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from tests.support.clock import Clock
@@ -10,15 +12,22 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import wire
 from quorate.kv.server.connections import STALL_TIMEOUT
 from quorate.kv.server.server import KvServer
+from quorate.kv.server.service import KvService
 
 LATE = 2 * STALL_TIMEOUT // MILLISECOND
 STATUS = wire.request(1, wire.STATUS, b"")
 
 
+def server_of(clock: Clock, describe: Callable[[], dict[str, object]]) -> KvServer:
+    server = KvServer(clock, describe)
+    server.service = KvService(clock, Mock(leading=False, applied=0), 0, server.flush)
+    return server
+
+
 @pytest.mark.parametrize("data", [b"", b"\0", STATUS[:-1], STATUS + STATUS[:6]])
 def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     clock = Clock()
-    server = KvServer(clock, lambda: {"id": 1})
+    server = server_of(clock, lambda: {"id": 1})
     handler = server.accept()
     line = Line(clock, handler)
     if data:
@@ -30,14 +39,14 @@ def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     assert server.connections == 0
 
 
-@pytest.mark.parametrize("version", [1, 2, 4])
+@pytest.mark.parametrize("version", [1, 3, 5])
 def test_another_protocol_version_is_rejected(version: int) -> None:
     clock = Clock()
-    handler = KvServer(clock, lambda: {"id": 1}).accept()
+    handler = server_of(clock, lambda: {"id": 1}).accept()
     line = Line(clock, handler)
     handler.received(wire.request(1, wire.HELLO, wire.MAGIC + bytes((version,))))
     clock.go()
-    reason = f"the client uses version {version} of the store's protocol, expected 3"
+    reason = f"the client uses version {version} of the store's protocol, expected 4"
     assert line.take() == wire.reply(1, wire.REFUSED, reason.encode())
 
 
@@ -50,7 +59,7 @@ def test_expensive_requests_do_not_starve_other_clients() -> None:
         requests.append(0)
         return {"id": 1}
 
-    handler = KvServer(clock, describe).accept()
+    handler = server_of(clock, describe).accept()
     line = Line(clock, handler)
     beats: list[int] = []
     clock.call_soon(lambda: beats.append(len(requests)))
@@ -75,7 +84,7 @@ def test_queued_requests_are_not_copied_per_time_slice() -> None:
             handler.closed("seen enough")
         return {"id": 1}
 
-    handler = KvServer(clock, describe).accept()
+    handler = server_of(clock, describe).accept()
     Line(clock, handler)
     count = 20_000
     handler.received(STATUS * count)
@@ -89,7 +98,7 @@ def test_queued_requests_are_not_copied_per_time_slice() -> None:
 
 def test_idle_or_slow_client_stays_connected() -> None:
     clock = Clock()
-    server = KvServer(clock, lambda: {"id": 1})
+    server = server_of(clock, lambda: {"id": 1})
     idle, slow = server.accept(), server.accept()
     lines = Line(clock, idle), Line(clock, slow)
     idle.received(STATUS)

@@ -1,4 +1,4 @@
-"""Intents, locks and outcomes of cross-shard transactions, and how they interact with all other commands."""
+"""Intents, locks and outcomes of prepared transactions, and how they interact with all other commands."""
 
 from collections.abc import Sequence
 
@@ -220,11 +220,11 @@ def test_command_on_locked_key_reports_locker_and_has_no_effect(machine: KvState
     elif kind == PREPARE:
         if reads or any(write.kind not in (PUT, DELETE) or write.lease for write in writes):
             return  # Validation rejects these; see test_invalid_command_is_rejected.
-        body = commands.prepare_body(T2, b"", MINUTE, body)
+        body = commands.prepare_body(T2, MINUTE, body)
     before = machine.digest()
     found = do(machine, kind, body)
     assert found.status == LOCKED
-    assert [(entry.id, entry.decision, entry.deadline_ms) for entry in found.lockers] == [(T1, DECISION, MINUTE)]
+    assert [(entry.id, entry.deadline_ms) for entry in found.lockers] == [(T1, MINUTE)]
     assert found.lockers[0].transaction == "q.shop.1"
     assert machine.digest() == before
     finish(machine, T1, False)
@@ -277,28 +277,27 @@ def test_commands_without_key_access_are_not_blocked(machine: KvStateMachine) ->
 # ---- validation
 
 
-def prepared(id_: bytes, decision: bytes, body: bytes) -> bytes:
-    return pack_command(PREPARE, commands.prepare_body(id_, decision, 0, body))
+def prepared(id_: bytes, body: bytes) -> bytes:
+    return pack_command(PREPARE, commands.prepare_body(id_, 0, body))
 
 
 @pytest.mark.parametrize(
     ("command", "why"),
     [
-        (prepared(b"", b"", commit_body([], [put(b"a")])), "an id of 0 bytes"),
-        (prepared(b"x" * 129, b"", commit_body([], [put(b"a")])), "an id of 129 bytes"),
-        (prepared(b"x", b"k" * 257, commit_body([], [put(b"a")])), "key of 257 bytes"),
-        (prepared(b"x", b"", commit_body([], [])), "must have a condition or a write"),
-        (prepared(b"x", b"", commit_body([], [put(b"a")], [(b"a", None)])), "and no reads"),
-        (prepared(b"x", b"", commit_body([], [put(b"a", lease=7)])), "without a lease"),
-        (prepared(b"x", b"", commit_body([], [put(b"a", options=commands.KEEP_LEASE)])), "without a lease"),
-        (prepared(b"x", b"", commit_body([], [Write(DELETE_RANGE, b"a", b"b")])), "nor a deletion"),
-        (prepared(b"x", b"", commit_body([], [Write(ACQUIRE, b"a", lease=7)])), "nor a deletion"),
-        (prepared(b"x", b"", commit_body([], [put(DECISION)])), "reserved for decisions"),
-        (prepared(b"x", b"", commit_body([Condition(EXISTS, DECISION)], [])), "reserved for decisions"),
-        (prepared(b"x", b"", commit_body([Condition(UNCHANGED, b"a", 1, b"")], [])), "reserved for decisions"),
-        (prepared(b"x", b"", commit_body([Condition(UNCHANGED, DECISION, 1, DECISION + b"z")], [])), "for decisions"),
-        (prepared(b"x", b"", commit_body([], [put(b"a")]) + b"!"), "1 trailing bytes"),
-        (prepared(b"x", b"", commit_body([], [put(b"a")])[:-1]), "is truncated after"),
+        (prepared(b"", commit_body([], [put(b"a")])), "an id of 0 bytes"),
+        (prepared(b"x" * 129, commit_body([], [put(b"a")])), "an id of 129 bytes"),
+        (prepared(b"x", commit_body([], [])), "must have a condition or a write"),
+        (prepared(b"x", commit_body([], [put(b"a")], [(b"a", None)])), "and no reads"),
+        (prepared(b"x", commit_body([], [put(b"a", lease=7)])), "without a lease"),
+        (prepared(b"x", commit_body([], [put(b"a", options=commands.KEEP_LEASE)])), "without a lease"),
+        (prepared(b"x", commit_body([], [Write(DELETE_RANGE, b"a", b"b")])), "nor a deletion"),
+        (prepared(b"x", commit_body([], [Write(ACQUIRE, b"a", lease=7)])), "nor a deletion"),
+        (prepared(b"x", commit_body([], [put(DECISION)])), "reserved for decisions"),
+        (prepared(b"x", commit_body([Condition(EXISTS, DECISION)], [])), "reserved for decisions"),
+        (prepared(b"x", commit_body([Condition(UNCHANGED, b"a", 1, b"")], [])), "reserved for decisions"),
+        (prepared(b"x", commit_body([Condition(UNCHANGED, DECISION, 1, DECISION + b"z")], [])), "for decisions"),
+        (prepared(b"x", commit_body([], [put(b"a")]) + b"!"), "1 trailing bytes"),
+        (prepared(b"x", commit_body([], [put(b"a")])[:-1]), "is truncated after"),
         (pack_command(FINISH, commands.finish_body(b"", True, 0)), "an id of 0 bytes"),
         (pack_command(FINISH, commands.finish_body(b"x" * 129, True, 0)), "an id of 129 bytes"),
         (pack_command(FINISH, b"\0\1\2" + bytes(8) + b"x"), "flag value 2"),
@@ -314,18 +313,18 @@ def test_invalid_command_is_rejected(command: bytes, why: str) -> None:
 
 def test_validation_returns_keys_and_ranges_of_prepare() -> None:
     body = commit_body([Condition(EXISTS, b"a"), Condition(UNCHANGED, b"b", 1, b"c")], [put(b"d")])
-    assert validation.check(prepared(b"x", DECISION, body)) == (PREPARE, [b"a", b"d"], [(b"b", b"c")])
+    assert validation.check(prepared(b"x", body)) == (PREPARE, [b"a", b"d"], [(b"b", b"c")])
 
 
 VALID_COMMANDS = [
     pack_command(
         PREPARE,
         commands.prepare_body(
-            T1, DECISION, 7, commit_body([Condition(UNCHANGED, b"s", 1, b"t")], [put(b"a"), Write(DELETE, b"b")])
+            T1, 7, commit_body([Condition(UNCHANGED, b"s", 1, b"t")], [put(b"a"), Write(DELETE, b"b")])
         ),
     ),
     pack_command(
-        PREPARE, commands.prepare_body(T2, b"", 7, commit_body([Condition(VALUE, b"a", 0, b"x")], [put(b"a")]), True)
+        PREPARE, commands.prepare_body(T2, 7, commit_body([Condition(VALUE, b"a", 0, b"x")], [put(b"a")]), True)
     ),
     pack_command(FINISH, commands.finish_body(T1, True, 7)),
     pack_command(TIDY, commands.tidy_body(b"q.", 7)),

@@ -12,21 +12,21 @@ from quorate.kv.protocol import commands, wire
 
 
 class FakeRouter:
-    """A fake router that records when each lease is renewed and can make shards unreachable."""
+    """A fake router that records when each lease is renewed and can make the store unreachable."""
 
     def __init__(self) -> None:
         self.renewed: dict[int, list[float]] = {}
-        self.unreachable: set[int] = set()
+        self.unreachable = False
         self.gone: set[int] = set()
 
     async def call(
-        self, what: str, group: int, op: int, body: bytes, deadline: float, seconds: float, *, write: bool
+        self, what: str, op: int, body: bytes, deadline: float, seconds: float, *, write: bool
     ) -> tuple[int, bytes]:
         loop = asyncio.get_running_loop()
-        if group in self.unreachable:
+        if self.unreachable:
             await asyncio.sleep(deadline - loop.time())
             raise DeadlineExceededError(what, seconds, maybe_done=False)
-        ids = commands.numbers_of(body[4:])
+        ids = commands.numbers_of(body)
         for id_ in ids:
             self.renewed.setdefault(id_, []).append(loop.time())
         return wire.DONE, commands.numbers_body([id_ for id_ in ids if id_ in self.gone])
@@ -41,27 +41,10 @@ def test_constant_new_leases_do_not_starve_renewals() -> None:
         router, lost = FakeRouter(), asyncio.Event()
         keepalive = KeepAlive(cast(Router, router))
         began = asyncio.get_running_loop().time()
-        keepalive.track(1, 7, 10, began, lost.set)
+        keepalive.track(7, 10, began, lost.set)
         for number in range(100):
             await asyncio.sleep(1)
-            keepalive.track(1, 100 + number, 10, began + number + 1, lost.set)
-        assert not lost.is_set()
-        assert longest_gap(router.renewed[7], began) < 5
-        await keepalive.close()
-
-    run(work())
-
-
-def test_unreachable_shard_does_not_delay_other_shards() -> None:
-    async def work() -> None:
-        router, lost = FakeRouter(), asyncio.Event()
-        keepalive = KeepAlive(cast(Router, router))
-        router.unreachable = {2, 3, 4}
-        began = asyncio.get_running_loop().time()
-        for group in (2, 3, 4):
-            keepalive.track(group, group, 60, began, lambda: None)
-        keepalive.track(1, 7, 10, began, lost.set)
-        await asyncio.sleep(100)
+            keepalive.track(100 + number, 10, began + number + 1, lost.set)
         assert not lost.is_set()
         assert longest_gap(router.renewed[7], began) < 5
         await keepalive.close()
@@ -79,19 +62,19 @@ def test_lease_loss_is_reported_before_server_side_expiry() -> None:
         def on_lost(id_: int) -> None:
             ended[id_] = loop.time()
 
-        keepalive.track(1, 7, 10, loop.time(), lambda: on_lost(7))
-        keepalive.track(1, 8, 30, loop.time(), lambda: on_lost(8))
+        keepalive.track(7, 10, loop.time(), lambda: on_lost(7))
+        keepalive.track(8, 30, loop.time(), lambda: on_lost(8))
         await asyncio.sleep(20)
-        router.unreachable = {1}
+        router.unreachable = True
         await asyncio.sleep(100)
         for id_, ttl in ((7, 10), (8, 30)):
             assert router.renewed[id_][-1] + 0.9 * ttl < ended[id_] < router.renewed[id_][-1] + ttl
-        assert not keepalive.tracks(1, 7)
-        router.unreachable = set()
+        assert not keepalive.tracks(7)
+        router.unreachable = False
         router.gone = {9}
-        keepalive.track(1, 9, 10, loop.time(), lambda: on_lost(9))
-        keepalive.track(1, 10, 10, loop.time(), lambda: on_lost(10))
-        keepalive.untrack(1, 10)
+        keepalive.track(9, 10, loop.time(), lambda: on_lost(9))
+        keepalive.track(10, 10, loop.time(), lambda: on_lost(10))
+        keepalive.untrack(10)
         await asyncio.sleep(100)
         assert (9 in ended, 10 in ended) == (True, False)
         await keepalive.close()

@@ -72,7 +72,7 @@ def test_a_restore_that_cannot_be_completed_changes_nothing(
 
 
 def test_restore_fails_while_a_transaction_is_prepared(machine: KvStateMachine) -> None:
-    prepare = commands.prepare_body(b"t/1", b"", 1, commands.commit_body([], [Write(PUT, b"key")]))
+    prepare = commands.prepare_body(b"t/1", 1, commands.commit_body([], [Write(PUT, b"key")]))
     apply_one(machine, commands.pack_command(commands.PREPARE, prepare))
     apply_one(machine, stage(b"other"))
     assert apply_one(machine, restore()).status == commands.LOCKED

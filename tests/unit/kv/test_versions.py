@@ -22,7 +22,7 @@ def test_write_of_kind_3_is_rejected_in_a_request_and_in_the_log() -> None:
         assert cluster.request(leader, "PUT", "/v1/kv/key", b"value").status == 200
         service = cluster.world.service(leader, 1)
         assert service is not None
-        with pytest.raises(StorageError, match=f"entry 7 in the log of group 1 has {reason}"):
+        with pytest.raises(StorageError, match=f"entry 7 in the log has {reason}"):
             service.apply(7, command)
         assert b"key" in service.machine.store.current
 

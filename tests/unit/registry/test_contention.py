@@ -42,12 +42,12 @@ def test_the_leaders_clients_do_not_starve_those_of_a_follower(
 
 @pytest.mark.slow
 def test_a_burst_takes_a_few_commands_for_each_write(servers: VirtualServers) -> None:
-    shard = servers.stores[servers.leader].first
-    before = shard.proposed_commands
+    service = servers.stores[servers.leader].service
+    before = service.proposed_commands
     sent = [write(servers, MEMBERS[check % 3], check) for check in range(60)]
     servers.until(lambda: all(exchange.status == 200 for exchange in sent), "all succeed", 5)
     assert len(servers.get("health/node/n")) == len(sent)
-    assert shard.proposed_commands - before < 8 * len(sent)
+    assert service.proposed_commands - before < 8 * len(sent)
 
 
 def test_writes_that_wait_for_their_turn_fail_together_without_a_leader(servers: VirtualServers) -> None:

@@ -76,7 +76,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="discard the history before a revision, and print the oldest retained revision",
     )
     compact.add_argument("revision", metavar="REVISION", type=int)
-    compact.add_argument("--key", default="\0", help="any key of the shard, if there are several")
     txn = actions.add_parser("txn", parents=[common], help="write several keys atomically, if conditions hold")
     txn.add_argument("file", metavar="FILE", help=_TXN_HELP)
 
@@ -131,7 +130,7 @@ def _delete(client: Client, arguments: argparse.Namespace) -> int:
 
 
 def _compact(client: Client, arguments: argparse.Namespace) -> int:
-    oldest = client.compact(arguments.revision, key=arguments.key)
+    oldest = client.compact(arguments.revision)
     output.print_result(arguments, oldest, {"revision": oldest})
     return 0
 

@@ -1,8 +1,7 @@
 """``quorate member``: lists and changes the members of a key-value store cluster or a ZooKeeper ensemble.
 
-For the store, it contacts a member on this machine through the unix socket in its data directory. Each shard has its
-own Paxos group and leader, and a change is applied to one group after another. After a failure, running the same
-command again skips the completed groups and continues with the rest. ``cli.ensemble_members`` has ZooKeeper's part.
+For the store, it contacts a member on this machine through the unix socket in its data directory. After a failure,
+running the same command again completes the change. ``cli.ensemble_members`` has ZooKeeper's part.
 
 ``force`` is the exception: it acts on the files of a stopped ZooKeeper member.
 """
@@ -46,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove = actions.add_parser("remove", parents=[where], help="remove a member; it may be dead")
     remove.add_argument("old", type=int, metavar="ID")
     lead = actions.add_parser(
-        "lead", parents=[where], help="transfer the leadership of all groups to a member, for example before a restart"
+        "lead", parents=[where], help="transfer the leadership to a member, for example before a restart"
     )
     lead.add_argument("id", type=int, metavar="ID")
     force = actions.add_parser(
@@ -101,17 +100,16 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.action == "list":
         _list(cluster, arguments.json)
         return 0
-    for group in cluster.groups():
-        if arguments.action in ("add", "replace"):
-            addresses = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
-            for text in addresses.values():
-                if not is_host_port(text):
-                    raise UsageError(f"{text!r} is not an address, expected host:port")
-            cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", addresses)
-        if arguments.action in ("remove", "replace"):
-            cluster.change(group, "DELETE", f"groups/{group}/members/{arguments.old}{query}")
-        if arguments.action == "lead" and cluster.leader(group) != arguments.id:
-            cluster.change(group, "PUT", f"groups/{group}/leader/{arguments.id}")
+    if arguments.action in ("add", "replace"):
+        addresses = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
+        for text in addresses.values():
+            if not is_host_port(text):
+                raise UsageError(f"{text!r} is not an address, expected host:port")
+        cluster.change("PUT", f"members/{arguments.id}{query}", addresses)
+    if arguments.action in ("remove", "replace"):
+        cluster.change("DELETE", f"members/{arguments.old}{query}")
+    if arguments.action == "lead" and cluster.leader() != arguments.id:
+        cluster.change("PUT", f"leader/{arguments.id}")
     _list(cluster, arguments.json)
     return 0
 
@@ -129,11 +127,11 @@ def _force(arguments: argparse.Namespace) -> None:
 
 
 def _list(cluster: AdminClient, as_json: bool) -> None:
-    header = ("shard", "id", "role", "peer", "client", "http")
+    header = ("id", "role", "peer", "client", "http")
+    members = cluster.status()["members"]
+    leader = cluster.leader()
     rows = []
-    for group in cluster.status()["groups"]:
-        leader = cluster.leader(group["group"])
-        for member in group["members"]:
-            role = "leader" if member["id"] == leader else "follower"
-            rows.append((group["group"], member["id"], role, *map(member.get, header[3:])))
+    for member in members:
+        role = "leader" if member["id"] == leader else "follower"
+        rows.append((member["id"], role, *map(member.get, header[2:])))
     output.print_rows(as_json, header, rows)

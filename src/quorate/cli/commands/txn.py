@@ -153,8 +153,8 @@ def _list_store(arguments: argparse.Namespace) -> int:
     for branch in asyncio.run(query()):
         deadline = output.milliseconds(branch.deadline)
         shown = deadline if arguments.json else output.format_time(deadline)
-        rows.append((branch.transaction, branch.participant, branch.shard, shown))
-    header = ("gtid" if arguments.json else "transaction", "participant", "shard", "deadline")
+        rows.append((branch.transaction, branch.participant, shown))
+    header = ("gtid" if arguments.json else "transaction", "participant", "deadline")
     output.print_rows(arguments.json, header, rows)
     sys.stderr.write("These are only the store's branches; for decisions and databases, use --config.\n")
     return 0

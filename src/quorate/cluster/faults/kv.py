@@ -39,8 +39,8 @@ def parse(frame: bytes, opening: bytes) -> FramedRequest | None:
     if op == wire.DECISION:
         op, body = int.from_bytes(body[:1]), body[1:]
     if op == wire.WRITE:
-        kind = commands.HEAD.unpack_from(body, wire.TWO_U32.size)[1]
-        body = body[wire.TWO_U32.size + commands.HEAD.size :]
+        kind = commands.HEAD.unpack_from(body, wire.U32.size)[1]
+        body = body[wire.U32.size + commands.HEAD.size :]
     if (op, kind) not in OPERATIONS or opening.startswith(_FORWARDER, 4):
         return None
     names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
@@ -60,9 +60,9 @@ def _keys(op: int, kind: int, body: bytes) -> list[bytes]:
     if op == wire.GET:
         return [body[wire.GET_HEAD.size :]]
     if op in (wire.LIST, wire.WATCH):
-        return [wire.unpack_key(body, (wire.LIST_HEAD if op == wire.LIST else wire.WATCH_HEAD).size)[0]]
+        return [wire.unpack_key(body, (wire.LIST_HEAD if op == wire.LIST else wire.U64).size)[0]]
     if kind == commands.SEQUENCE:
         return [key for commit in commands.sequence_of(body) for key in _keys(op, commands.COMMIT, commit)]
     if kind == commands.PREPARE:
-        return _keys(op, commands.COMMIT, commands.prepare_of(body)[4])
+        return _keys(op, commands.COMMIT, commands.prepare_of(body)[3])
     return [write.key for write in commands.commit_of(body)[1]] if kind == commands.COMMIT else []

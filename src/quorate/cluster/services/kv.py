@@ -121,11 +121,8 @@ def _status_text(responses: Sequence[bytes]) -> bytes:
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
         found = json.loads(_status_text(responses))
-        groups = found["shards"] if "shards" in found else found["groups"]
-        leads = sum(bool(group["leading"]) for group in groups)
-        role = "" if not all(group["leader"] for group in groups) else "leader" if leads else "follower"
-        applied = sum(group["applied"] for group in groups)
-        return role, str(len(groups)), str(leads), str(applied), str(found.get("build", "-"))
+        role = "" if not found["leader"] else "leader" if found["leading"] else "follower"
+        return role, str(found["applied"]), str(found.get("build", "-"))
     except (ValueError, KeyError, TypeError):
         return None
 
@@ -134,9 +131,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     from quorate.consensus.paxos.messages import round_of
 
     found = json.loads(_status_text(responses))
-    groups = found["shards"] if "shards" in found else found["groups"]
-    ballots = found.get("ballots", ()) if "shards" in found else [group["ballot"] for group in groups]
-    return Progress(list(map(round_of, ballots)), {str(group["group"]): int(group["applied"]) for group in groups})
+    return Progress([round_of(found["ballot"])], {"log": int(found["applied"])})
 
 
 SERVICE = Service(
@@ -147,7 +142,7 @@ SERVICE = Service(
     ports={"client": 40, "peer": 50, "http": 60},
     endpoints={"kv": "client", "consul": "http", "eureka": "http"},
     page=_page,
-    columns=("groups", "leads", "applied", "build"),
+    columns=("applied", "build"),
     probes=(
         StatusProbe(_STATUS, _is_complete, 7002),
         StatusProbe(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_closed, 8500),

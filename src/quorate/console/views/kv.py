@@ -10,7 +10,7 @@ from quorate.inspection.transactions import store_branches
 async def summary(sources: Sources) -> Summary:
     client = require(sources.kv).client
     prepared = {branch.transaction for branch in await store_branches(client)}
-    return Summary(*health(0, ""), len(await client.coordinator.groups()), "shard", f"{len(prepared):,} in doubt")
+    return Summary(*health(0, ""), (await client.status())["keys"], "key", f"{len(prepared):,} in doubt")
 
 
 async def keys(sources: Sources, query: Query) -> Context:

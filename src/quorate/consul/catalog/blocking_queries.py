@@ -32,7 +32,7 @@ class CatalogQuery(BlockingQuery):
     def __init__(
         self, backend: CatalogBackend, request: Request, topics: Sequence[Topic], reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(backend.env, request, reader, backend.backlog, [backend.registry.barrier])
+        super().__init__(backend.env, request, reader, backend.backlog, backend.registry.barrier)
         self._backend = backend
         self._topics = topics
 

@@ -15,10 +15,8 @@ from quorate.consul.kv.json import PUT_OPTIONS, items_body, key_name, known_leas
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
-from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Result
 from quorate.kv.protocol.validation import overlaps_decisions
-from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))
@@ -52,9 +50,9 @@ class KvEndpoint:
             keys_only = has(request, "keys")
             # Consul also accepts its original misspelling.
             separator = (request.argument("separator") or request.argument("seperator") or "").encode()
-            empty: set[KvService] = set()
+            empty = [False]
             read = partial(self._prefix, key, end, keys_only, separator, request, empty)
-            return KeyQuery(self._backend, request, key, end, read, empty).start()
+            return KeyQuery(self._backend, request, key, end, read, lambda: empty[0]).start()
         if not key:
             raise HttpError(400, "Missing key name")
         authorizer.require("key", key_name(key))
@@ -68,7 +66,7 @@ class KvEndpoint:
         return KeyQuery(self._backend, request, key, key + b"\0", reader).start()
 
     def _key(self, key: bytes, raw: bool) -> QueryResult:
-        service = self._backend.server.shards.of_key(key)
+        service = self._backend.service
         machine = service.machine
         item = machine.store.current.get(key)
         if (hidden := key.startswith(commands.RESERVED)) or item is None:
@@ -79,43 +77,39 @@ class KvEndpoint:
                 200, item.value, "text/plain", (*headers(item.modified, service.leaderless_ms), *_RAW)
             )
         return item.modified, lambda: Response(
-            200, items_body([(item, machine.leases)]), JSON, headers(item.modified, service.leaderless_ms)
+            200, items_body([item], machine.leases), JSON, headers(item.modified, service.leaderless_ms)
         )
 
     def _prefix(
-        self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request, empty: set[KvService]
+        self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request, empty: list[bool]
     ) -> QueryResult:
-        """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each.
+        """Read a prefix, and set ``empty[0]`` to whether it has no keys.
 
-        ``empty`` is set to the shards that have no such key. As in Consul, any key's change moves their index. Spring
+        As in Consul, any key's change moves the index of a prefix without keys. Spring
         Cloud Consul needs that: it watches its prefixes in turn, and most of them have no keys.
         """
-        empty.clear()
-        index = leaderless_ms = total = 0
         authorizer: Authorizer = request.authorizer
-        found: list[tuple[StoredItem, KvService]] = []
         # One check of the prefix avoids a check for each key.
         all_seen = authorizer.allows_prefix("key", key_name(start))
-        for service in self._backend.shards(start, end):
-            store = service.machine.store
-            items, _ = store.range(start, end, store.revision, 0)
-            if overlaps_decisions(start, end):
-                items = [item for item in items if not item.key.startswith(commands.RESERVED)]
-            found += [(item, service) for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
-            total += len(items)
-            if items:
-                index += store.last_change(start, end, max(item.modified for item in items), commands.RESERVED)
-            else:
-                index += store.last_change(b"", b"", 1, commands.RESERVED)
-                empty.add(service)
-            leaderless_ms = max(leaderless_ms, service.leaderless_ms)
-        index = max(index, 1)
+        service = self._backend.service
+        store = service.machine.store
+        items, _ = store.range(start, end, store.revision, 0)
+        if overlaps_decisions(start, end):
+            items = [item for item in items if not item.key.startswith(commands.RESERVED)]
+        empty[0] = not items
+        found = [item for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
+        total = len(items)
+        if items:
+            index = store.last_change(start, end, max(item.modified for item in items), commands.RESERVED)
+        else:
+            index = store.last_change(b"", b"", 1, commands.RESERVED)
+        leaderless_ms = service.leaderless_ms
 
         def make() -> bytes:
             if keys_only:
-                names = _keys([item.key for item, _ in found], start, separator)
+                names = _keys([item.key for item in found], start, separator)
                 return json.dumps(names, separators=(",", ":")).encode()
-            return items_body([(item, service.machine.leases) for item, service in found])
+            return items_body(found, service.machine.leases)
 
         def respond() -> Response:
             # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
@@ -167,9 +161,7 @@ class KvEndpoint:
     def _delete_tree(self, key: bytes) -> Pending:
         end = prefix_end(key) if key else b""
         body = commands.commit_body([], [Write(commands.DELETE_RANGE, key, end)])
-        return respond_later(
-            partial(self._backend.command_all_shards, commands.COMMIT, body), lambda results: json_response(True)
-        )
+        return respond_later(partial(self._backend.command, commands.COMMIT, body), lambda _: json_response(True))
 
     def _write(self, key: bytes, conditions: list[Condition], write: Write, session: str = "") -> Pending:
         def respond(result: Result) -> Response:
@@ -177,9 +169,8 @@ class KvEndpoint:
                 raise HttpError(500, f'invalid session "{session}"')
             return json_response(result.status != commands.CONFLICT)
 
-        service = self._backend.server.shards.of_key(key)
         body = commands.commit_body(conditions, [write])
-        return respond_later(partial(self._backend.command, service, commands.COMMIT, body), respond)
+        return respond_later(partial(self._backend.command, commands.COMMIT, body), respond)
 
 
 def _no_conflict(request: Request, *names: str) -> None:

@@ -1,11 +1,10 @@
-"""``/v1/session``: the sessions that hold locks. A session is a lease with the same number in every shard.
+"""``/v1/session``: the sessions that hold locks. A session is a lease of the store.
 
 As in Consul, a session expires two TTLs after its creation or last renewal. Clients renew at least once per TTL, and
 abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
 session expires.
 
 A session also ends with its node and its checks, in the log entry that changes them (``Transaction.bind_session``).
-That entry is in the first shard, and the leaders of the other shards follow it.
 """
 
 import json
@@ -47,7 +46,6 @@ log = logging.getLogger(__name__)
 TTL_MULTIPLIER = 2
 """A session expires after this many TTLs without a renewal."""
 _MISSING_NODE = "Missing node registration"
-_POLL_INTERVAL = 2 * SECOND
 _DELAY_DEFAULT, _DELAY_MAX = 15 * SECOND, 1 * MINUTE
 
 
@@ -60,9 +58,6 @@ class SessionEndpoints:
         self._backend = backend
         self._settings = settings
         self._cache = SessionCache()
-        if catalog is not None and len(backend.server.shards.services) > 1:
-            backend.first.lease_waiters[self] = self._end_in_other_shards
-            self._poll()
 
     # ---- writes
 
@@ -91,7 +86,7 @@ class SessionEndpoints:
         checks, is_member = _check_ids(meta), node in self._backend.members()
         id_, lease = new_session_id(self._backend.env)
         body = _grant_body(id_, lease, meta, ttl)
-        grant = partial(self._backend.command_all_shards, commands.GRANT_LEASE, body)
+        grant = partial(self._backend.command, commands.GRANT_LEASE, body)
         if catalog is None:
             if not is_member:
                 raise HttpError(500, _MISSING_NODE)
@@ -121,19 +116,10 @@ class SessionEndpoints:
             transaction.bind_session(lease, name, bound)
             transaction.command = commands.GRANT_LEASE, body
 
-        def start(callback: Callable[[bool | HttpError], None]) -> None:
-            def created(response: Response) -> None:
-                others = self._backend.server.shards.services[1:]
-                if response.status != 200:
-                    callback(HttpError(response.status, response.body.decode()))
-                elif others:
-                    self._backend.command_all_shards(commands.GRANT_LEASE, body, callback, others)
-                else:
-                    callback(True)
-
-            catalog.transact(plan).attach(created)
-
-        return respond_later(start, lambda _: json_response({"ID": id_}))
+        pending = Pending()
+        created = json_response({"ID": id_})
+        catalog.transact(plan).attach(lambda response: pending.respond(created if response.status == 200 else response))
+        return pending
 
     def _warn_unless_expiring(self, node: str, ttl: int, checks: Sequence[str]) -> None:
         if not ttl and not self._warned and SERF_HEALTH in checks:
@@ -143,28 +129,6 @@ class SessionEndpoints:
                 "set a TTL, or run an agent on the host (this is logged once)",
                 node,
             )
-
-    def _poll(self) -> None:
-        """Repeat ``_end_in_other_shards``, whose commands a change of leader may lose."""
-        env = self._backend.env
-        env.call_at(env.now() + _POLL_INTERVAL, self._poll)
-        self._end_in_other_shards()
-
-    def _end_in_other_shards(self) -> None:
-        """Revoke the sessions that have ended in the first shard. Each was created there before anywhere else."""
-        first, *others = self._backend.server.shards.services
-
-        def revoke(service: KvService, leases: Sequence[int], current: bool) -> None:
-            ended = [lease for lease in leases if lease not in first.machine.leases]
-            if current and ended:
-                self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(ended), lambda _: None)
-
-        for service in others:
-            leases = service.machine.leases if service.leading else {}
-            if suspects := [
-                id_ for id_, one in leases.items() if id_ not in first.machine.leases and session_meta(one)
-            ]:
-                first.read(partial(revoke, service, suspects))
 
     def _ttl(self, text: str) -> int:
         if not text:
@@ -187,7 +151,7 @@ class SessionEndpoints:
         self._require_write(request.authorizer, lease)
         body = commands.numbers_body([lease])
         return respond_later(
-            partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
+            partial(self._backend.command, commands.REVOKE_LEASES, body), lambda results: json_response(True)
         )
 
     def renew(self, request: Request, rest: str) -> Pending:
@@ -196,7 +160,7 @@ class SessionEndpoints:
         self._require_write(request.authorizer, lease)
 
         def respond(exists: bool) -> Response:
-            found = self._backend.first.machine.leases.get(lease)
+            found = self._backend.service.machine.leases.get(lease)
             if not exists or found is None or session_meta(found) is None:
                 raise HttpError(404, f"Session id '{rest}' not found")
             return json_response([session_json(found)])
@@ -205,7 +169,7 @@ class SessionEndpoints:
 
     def _require_write(self, authorizer: Authorizer, number: int) -> None:
         """Raise HttpError unless the client may write the session. As in Consul, one that has ended needs no rule."""
-        lease = self._backend.first.machine.leases.get(number)
+        lease = self._backend.service.machine.leases.get(number)
         if lease is None or authorizer.allows_prefix("session", write=True):
             return
         meta = session_meta(lease)
@@ -237,7 +201,7 @@ class SessionEndpoints:
         return self._show(request, lambda leases: leases.values())
 
     def _show(self, request: Request, select: Callable[[dict[int, StoredLease]], Iterable[StoredLease]]) -> Pending:
-        service = self._backend.first
+        service = self._backend.service
         authorizer = request.authorizer
 
         def reader() -> QueryResult:
@@ -259,12 +223,12 @@ class _SessionQuery(BlockingQuery):
     def __init__(
         self, backend: KvBackend, request: Request, service: KvService, reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(backend.env, request, reader, barriers=[service.barrier])
+        super().__init__(backend.env, request, reader, barrier=service.barrier)
         self._backend = backend
         self._service = service
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        self._backend.sync_read(self._service, callback, staleness)
+        self._backend.sync_read(callback, staleness)
 
     def has_data(self) -> bool:
         return self._service.machine.store.revision > 0

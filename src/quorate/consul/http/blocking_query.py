@@ -1,7 +1,7 @@
 """Consul's blocking queries: a read with ``?index=`` waits until its result has a greater index, or times out."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Timer
@@ -27,7 +27,7 @@ class BlockingQuery:
 
     __slots__ = (
         "_backlog",
-        "_barriers",
+        "_barrier",
         "_current",
         "_env",
         "_index",
@@ -45,33 +45,33 @@ class BlockingQuery:
         request: Request,
         reader: Callable[[], QueryResult],
         backlog: Backlog | None = None,
-        barriers: Sequence["ReadBarrier"] = (),
+        barrier: "ReadBarrier | None" = None,
     ) -> None:
         """Parse the request's parameters. Raises HttpError.
 
-        With ``backlog``, the response is built in a time slice. ``barriers`` are those of the shards that have the
-        data. Unless the query is ``?stale``, it fails when one of them has lost its leader.
+        With ``backlog``, the response is built in a time slice. ``barrier`` is that of the store, if it has the
+        data. Unless the query is ``?stale``, it fails when the store has lost its leader.
         """
         self._index, wait = blocking(request)
         """The index that the result must exceed; 0 once any result will do."""
         self._staleness = staleness(request)
-        self._current = list(barriers) == [request.barrier]
+        self._current = barrier is request.barrier
         self.reader = reader
         self.finished = False
         self._env = env
         self._backlog = backlog
-        self._barriers = barriers
+        self._barrier = barrier
         self._watching = False
         self._pending = Pending(self._end)
         self._timer: Timer | None = None
         if self._index:
             self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._on_timeout)
-            for barrier in barriers:
+            if barrier is not None:
                 barrier.cut_off[self._fail] = self._staleness != STALE
 
     def start(self) -> Pending:
         """Start the query and return its pending response."""
-        if not self._barriers or ((self._current or self._staleness == STALE) and self.has_data()):
+        if self._barrier is None or ((self._current or self._staleness == STALE) and self.has_data()):
             # Any member may serve a stale read, even without a leader.
             self._ready(True)
         else:
@@ -82,8 +82,8 @@ class BlockingQuery:
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Call ``callback`` once the data is at most ``staleness`` nanoseconds old, or with False without a leader."""
-        (barrier,) = self._barriers
-        barrier.wait(callback, staleness)
+        assert self._barrier is not None
+        self._barrier.wait(callback, staleness)
 
     def has_data(self) -> bool:
         """Return whether this member has any data yet. Until then, even a stale read waits for a leader."""
@@ -123,10 +123,6 @@ class BlockingQuery:
 
     def _requery(self) -> None:
         self.unwatch()
-        self.read_again()
-
-    def read_again(self) -> None:
-        """Read the data after a change."""
         self.read()
 
     def refresh(self) -> None:
@@ -163,7 +159,7 @@ class BlockingQuery:
     def _on_timeout(self) -> None:
         """End the wait. Without a watch, a sync is in progress and will respond; until then the data may be stale."""
         self._index = 0
-        if self._watching and self._staleness != STALE and self._barriers:
+        if self._watching and self._staleness != STALE and self._barrier is not None:
             # The member may have been cut off meanwhile.
             self._watching = False
             self.unwatch()
@@ -180,8 +176,8 @@ class BlockingQuery:
         self.finished = True
         if self._timer is not None:
             self._timer.cancel()
-            for barrier in self._barriers:
-                barrier.cut_off.pop(self._fail, None)
+            if self._barrier is not None:
+                self._barrier.cut_off.pop(self._fail, None)
         self.unwatch()
 
 

@@ -1,7 +1,7 @@
 """Consul's view of the key-value store, which ``/v1/kv``, ``/v1/txn`` and ``/v1/session`` share.
 
-``backend``, ``intent_resolver``
-    reads and writes across shards;
+``backend``
+    reads, writes and blocking queries;
 ``json``
     keys and sessions in Consul's JSON;
 ``settings``

@@ -48,13 +48,13 @@ def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool =
     return entry
 
 
-def items_body(items: Iterable[tuple[StoredItem, dict[int, StoredLease]]]) -> bytes:
-    """Return the encoded list of the items' ``item_json``. Each item is paired with its shard's leases.
+def items_body(items: Iterable[StoredItem], leases: dict[int, StoredLease]) -> bytes:
+    """Return the encoded list of the items' ``item_json``.
 
     It bypasses the JSON encoder, which is several times slower, and would search each value for characters to escape.
     """
     pieces: list[bytes] = []
-    for item, leases in items:
+    for item in items:
         holder = leases.get(item.holder)
         session = b"" if holder is None else b',"Session":' + json.dumps(session_id(holder)).encode()
         pieces += (

@@ -11,8 +11,8 @@ A write takes effect exactly once, even if its response is lost and the client r
 gives it a unique id. A read is linearizable unless the caller allows ``staleness``. Every call has a time limit:
 ``timeout`` seconds, or the client's default if ``timeout`` is None.
 
-A key may be locked by an unfinished cross-shard transaction (``quorate.transactions``). Readers see a committed
-decision immediately. A write waits for the decision, and raises ``LockedError`` if that takes too long.
+A key may be locked by a prepared transaction (``quorate.transactions``). Until that is finished, a read returns the old
+value, and a write waits. It raises ``LockedError`` if that takes too long.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ from quorate.kv.client.connection import LOST, Channel, ConnectionLostError
 from quorate.kv.client.coordinator import AsyncCoordinatorClient
 from quorate.kv.client.errors import CompactedError, ConflictError, DeadlineExceededError, RequestRejectedError
 from quorate.kv.client.records import Committed, Event, Item, Key, expected, key_bytes, prefix_end, value_bytes
-from quorate.kv.client.requests import Requests, TransactMetrics
+from quorate.kv.client.requests import Requests, TransactMetrics, item_of
 from quorate.kv.client.routing import Router, parse_addresses
 from quorate.kv.client.transaction import AsyncTransaction
-from quorate.kv.protocol import commands, items, results, wire
+from quorate.kv.protocol import commands, results, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
 from quorate.runtime.disk.secret_files import read_keys
 
@@ -54,21 +54,18 @@ class Lease:
 
     Args:
         client: The client that renews the lease.
-        group: The Paxos group of the lease's shard.
         id_: The lease id.
         ttl: The time to live, in seconds.
 
     Attributes:
         id: The lease id.
-        group: The Paxos group of the lease's shard.
         ttl: The time to live, in seconds.
         lost: An event that is set when the lease has ended. It is set before another client can take the keys, even if
             no member is reachable.
     """
 
-    def __init__(self, client: "Client", group: int, id_: int, ttl: float) -> None:
+    def __init__(self, client: "Client", id_: int, ttl: float) -> None:
         self.id = id_
-        self.group = group
         self.ttl = ttl
         self.lost = asyncio.Event()
         self._client = client
@@ -82,7 +79,7 @@ class Lease:
 
     async def __aexit__(self, *exc: object) -> None:
         # In a forked child, the lease still belongs to the parent.
-        if self._client._requests.keep_alive.tracks(self.group, self.id):
+        if self._client._requests.keep_alive.tracks(self.id):
             await self.revoke()
 
 
@@ -134,7 +131,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections. Sessions are closed too, if their leader is connected and responds quickly."""
+        """Close the connections. The session is closed too, if the leader is connected and responds quickly."""
         await self._requests.close()
 
     def _deadline(self, timeout: float | None) -> tuple[float, float]:
@@ -166,18 +163,17 @@ class Client:
         """
         deadline, seconds = self._deadline(timeout)
         data = key_bytes(key)
-        router = self._router
-        if not revision and not staleness and router.shards:
-            channel = router.leading(router.shard_of(data))
+        if not revision and not staleness:
+            channel = self._router.leading()
             if channel is not None:
                 try:
                     status, response = await channel.request(wire.GET, _NOW + data, deadline)
-                    if status == wire.DONE and not response[8] & wire.HAS_INTENT:
-                        return Item(items.unpack_item(response, 9)[0]) if response[8] & wire.FOUND else None
+                    if status == wire.DONE:
+                        return item_of(response)
                 except (ConnectionLostError, TimeoutError):
                     """The general path below retries the request."""
-        item = (await self._requests.read(data, revision, deadline, seconds, staleness=staleness)).item
-        return None if item is None else Item(item)
+        item, _ = await self._requests.read(data, revision, deadline, seconds, staleness=staleness)
+        return item
 
     async def list(
         self,
@@ -193,7 +189,7 @@ class Client:
     ) -> Sequence[Item]:
         """List the keys with a prefix, or in a range.
 
-        The keys of one shard come from one consistent state. Pass ``revision`` to read the same state in several calls.
+        The keys come from one consistent state. Pass ``revision`` to read the same state in several calls.
 
         Args:
             prefix: The prefix of the keys. If it is not empty, ``start`` and ``end`` are ignored.
@@ -214,19 +210,15 @@ class Client:
         deadline, seconds = self._deadline(timeout)
         first, last = _range(prefix, start, end)
         found: list[Item] = []
-        group = pinned = 0
         while True:
-            of = await self._requests.group_of(first, deadline, seconds)
-            if of != group:
-                group, pinned = of, revision
             left = limit - len(found) if limit else 0
             page = await self._requests.page(
-                first, last, deadline, seconds, limit=left, revision=pinned, staleness=staleness, keys_only=keys_only
+                first, last, deadline, seconds, limit=left, revision=revision, staleness=staleness, keys_only=keys_only
             )
             found += page.items
             if not page.next or (limit and len(found) >= limit):
                 return found
-            first, pinned = page.next, pinned or page.revision
+            first, revision = page.next, revision or page.revision
 
     # ---- Writes
 
@@ -269,16 +261,14 @@ class Client:
             conditions, (Write(commands.PUT, data, value_bytes(value), lease=id_, options=commands.KEEP_FLAGS),)
         )
         deadline, seconds = self._deadline(timeout)
-        router = self._router
-        group = router.shard_of(data).group if router.shards else await self._requests.group_of(data, deadline, seconds)
-        session = self._requests.sessions.get(group) or self._requests.session(group)
+        session = self._requests.session
         response = await session.submit("put", commands.COMMIT, body, deadline, seconds)
         done = results.unpack_done_one(response)
         if done is not None:
             return done[1]
         result = session.result("put", response)
         if result.status != commands.OK:
-            result = await self._requests.resolve("put", group, commands.COMMIT, body, deadline, seconds, first=result)
+            result = await self._requests.resolve("put", commands.COMMIT, body, deadline, seconds, first=result)
         return result.numbers[0]
 
     async def delete(
@@ -297,7 +287,7 @@ class Client:
         """
         data = key_bytes(key)
         conditions = expected(data, version, revision)
-        done = await self._commit("delete", data, conditions, [Write(commands.DELETE, data)], timeout)
+        done = await self._commit("delete", conditions, [Write(commands.DELETE, data)], timeout)
         return bool(done.versions[0])
 
     async def commit(
@@ -312,7 +302,7 @@ class Client:
 
         Args:
             conditions: Conditions from ``version_is``, ``modified_at``, ``exists``, ``absent`` and ``value_is``.
-            writes: Writes from ``put``, ``delete`` and ``delete_prefix``. All keys of the commit must be in one shard.
+            writes: Writes from ``put``, ``delete`` and ``delete_prefix``.
             timeout: The time limit in seconds, or None for the client's default.
             transaction: For coordinators, the id of the transaction that this commit decides. The commit then waits
                 only briefly for older undecided transactions.
@@ -322,35 +312,31 @@ class Client:
 
         Raises:
             ConflictError: A condition does not hold. Nothing was written.
-            RequestRejectedError: The commit is empty, or its keys are in several shards.
+            RequestRejectedError: The commit is empty.
             KvError: As for ``put``.
         """
         if not conditions and not writes:
             raise RequestRejectedError("a commit needs at least one condition or write")
-        key = conditions[0].key if conditions else writes[0].key
-        return await self._commit("commit", key, conditions, writes, timeout, transaction.encode())
+        return await self._commit("commit", conditions, writes, timeout, transaction.encode())
 
     async def _commit(
         self,
         operation: str,
-        key: bytes,
         conditions: Iterable[Condition],
         writes: Sequence[Write],
         timeout: float | None,
         own_intent: bytes = b"",
     ) -> Committed:
         deadline, seconds = self._deadline(timeout)
-        group = await self._requests.group_of(key, deadline, seconds)
         return await self._requests.commit(
-            operation, group, tuple(conditions), writes, deadline, seconds, own_intent=own_intent
+            operation, tuple(conditions), writes, deadline, seconds, own_intent=own_intent
         )
 
-    async def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
-        """Discard the history before a revision, in one shard.
+    async def compact(self, revision: int, *, timeout: float | None = None) -> int:
+        """Discard the history before a revision.
 
         Args:
             revision: The oldest revision that must stay readable.
-            key: Any key of the shard. The default selects the first shard.
             timeout: The time limit in seconds, or None for the client's default.
 
         Returns:
@@ -365,18 +351,15 @@ class Client:
         if not 0 <= revision < 1 << 63:
             raise UsageError(f"a compaction at revision {revision}, expected a number of 63 bits")
         deadline, seconds = self._deadline(timeout)
-        group = await self._requests.group_of(key_bytes(key), deadline, seconds)
         body = commands.numbers_body([revision])
-        return (
-            await self._requests.session(group).write("compact", commands.COMPACT, body, deadline, seconds)
-        ).numbers[0]
+        return (await self._requests.session.write("compact", commands.COMPACT, body, deadline, seconds)).numbers[0]
 
     # ---- Optimistic transactions
 
     async def transact(
         self, function: Callable[[AsyncTransaction], Awaitable[Value]], *, timeout: float | None = None
     ) -> Value:
-        """Run a function as a serializable transaction in one shard, and retry it on conflicts.
+        """Run a function as a serializable transaction, and retry it on conflicts.
 
         The method uses optimistic concurrency control (Kung and Robinson, 1981). Retries back off exponentially with
         full jitter. After three failed attempts, the client requests a turn from the leader, which holds back competing
@@ -406,12 +389,9 @@ class Client:
             try:
                 value = await function(transaction)
                 transaction.check_awaited()
-                # An intent in the shard may be decided, and finished between two reads. Then even a read-only
-                # transaction is validated.
-                if transaction.writes or (transaction.revision and (transaction.local or transaction.preparing)):
+                if transaction.writes or (transaction.revision and transaction.local):
                     await self._requests.commit(
                         "transaction",
-                        transaction.group,
                         transaction.conditions(),
                         transaction.writes,
                         deadline,
@@ -440,11 +420,11 @@ class Client:
     async def _turn(self, transaction: AsyncTransaction, deadline: float, seconds: float) -> int:
         """Wait for a turn on the transaction's keys. Return the turn's id, or 0 if none was granted."""
         keys = transaction.keys()[: commands.PARTS_MAX]
-        channel = self._router.leading(self._router.current(transaction.group)) if keys else None
+        channel = self._router.leading() if keys else None
         if channel is None:
             return 0
         id_ = channel.new_id()
-        body = wire.U32.pack(transaction.group) + commands.keys_body(keys)
+        body = commands.keys_body(keys)
         try:
             status, _ = await channel.request(wire.TURN, body, deadline, id_)
         except (ConnectionLostError, TimeoutError):
@@ -456,12 +436,11 @@ class Client:
 
     # ---- Leases
 
-    async def lease(self, ttl: float, *, key: Key = b"\0", timeout: float | None = None) -> Lease:
+    async def lease(self, ttl: float, *, timeout: float | None = None) -> Lease:
         """Create a lease. The client renews it for as long as it is open and its event loop runs.
 
         Args:
             ttl: The time to live, in seconds.
-            key: Any key of the shard in which the lease is used. The default selects the first shard.
             timeout: The time limit in seconds, or None for the client's default.
 
         Raises:
@@ -469,20 +448,19 @@ class Client:
             OutcomeUnknownError: The session expired.
         """
         deadline, seconds = self._deadline(timeout)
-        group = await self._requests.group_of(key_bytes(key), deadline, seconds)
         body = commands.grant_lease_body(0, int(ttl * 1000))
         sent = asyncio.get_running_loop().time()
-        result = await self._requests.session(group).write("lease", commands.GRANT_LEASE, body, deadline, seconds)
-        lease = Lease(self, group, result.numbers[0], ttl)
-        self._requests.keep_alive.track(group, lease.id, ttl, sent, lease.lost.set)
+        result = await self._requests.session.write("lease", commands.GRANT_LEASE, body, deadline, seconds)
+        lease = Lease(self, result.numbers[0], ttl)
+        self._requests.keep_alive.track(lease.id, ttl, sent, lease.lost.set)
         return lease
 
     async def revoke(self, lease: Lease, timeout: float | None = None) -> None:
         """Revoke a lease, delete its keys, and set ``lease.lost``. The errors are those of ``lease``."""
         deadline, seconds = self._deadline(timeout)
-        self._requests.keep_alive.untrack(lease.group, lease.id)
+        self._requests.keep_alive.untrack(lease.id)
         body = commands.numbers_body([lease.id])
-        await self._requests.session(lease.group).write("revoke", commands.REVOKE_LEASES, body, deadline, seconds)
+        await self._requests.session.write("revoke", commands.REVOKE_LEASES, body, deadline, seconds)
         lease.lost.set()
 
     # ---- Watches
@@ -490,7 +468,7 @@ class Client:
     async def watch(
         self, prefix: Key = b"", *, key: Key = b"", start: Key = b"", end: Key = b"", after: int | None = None
     ) -> AsyncIterator[Event]:
-        """Watch a key, a prefix or a range in one shard.
+        """Watch a key, a prefix or a range.
 
         Every change is delivered once and in order, also across reconnects and leader changes.
 
@@ -506,25 +484,20 @@ class Client:
 
         Raises:
             CompactedError: The changes after ``after`` have been compacted.
-            RequestRejectedError: The range spans several shards, or the store rejected the watch.
+            RequestRejectedError: The store rejected the watch.
         """
         if key:
             first = key_bytes(key)
             last = first + b"\0"
         else:
             first, last = _range(prefix, start, end)
-        deadline, seconds = self._deadline(None)
-        await self._router.ready(deadline, seconds)
-        shard = self._router.shard_of(first)
-        stop = self._router.shard_end(shard)
-        if stop and (not last or last > stop):
-            raise RequestRejectedError("a watch must stay within one shard, but this range spans several")
+        await self._router.ready(*self._deadline(None))
         if after is None:
             deadline, seconds = self._deadline(None)
             after = (await self._requests.page(first, first + b"\0", deadline, seconds, limit=1)).revision
         while True:
             events: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
-            opened = await self._open_watch(shard.group, after, first, last, events)
+            opened = await self._open_watch(after, first, last, events)
             if opened is None:
                 continue
             channel, id_ = opened
@@ -539,12 +512,12 @@ class Client:
                 channel.unwatch(id_)
 
     async def _open_watch(
-        self, group: int, after: int, first: bytes, last: bytes, events: "asyncio.Queue[tuple[int, bytes]]"
+        self, after: int, first: bytes, last: bytes, events: "asyncio.Queue[tuple[int, bytes]]"
     ) -> tuple[Channel, int] | None:
         """Open a watch on the leader. Return None if the caller should retry."""
-        body = wire.WATCH_HEAD.pack(group, after) + wire.pack_range(first, last)
+        body = wire.U64.pack(after) + wire.pack_range(first, last)
         try:
-            channel = await self._router.leader(self._router.current(group))
+            channel = await self._router.leader()
             id_ = channel.new_id()
             channel.watch(id_, lambda status, body: events.put_nowait((status, body)))
             status, response = await channel.request(
@@ -564,13 +537,9 @@ class Client:
         return channel, id_
 
     async def status(self, timeout: float | None = None) -> dict[str, Any]:
-        """Return the status of a connected member: its id, the cluster's members, and each shard's counters."""
+        """Return the status of a connected member: its id, the cluster's members, and the store's counters."""
         deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        group = self._router.shards[0].group
-        _, response = await self._router.call(
-            "status", group, wire.STATUS, b"", deadline, seconds, write=False, leader=False
-        )
+        _, response = await self._router.call("status", wire.STATUS, b"", deadline, seconds, write=False, leader=False)
         found: dict[str, Any] = json.loads(response)
         return found
 

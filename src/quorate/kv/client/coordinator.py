@@ -1,13 +1,13 @@
-"""The store's requests for the coordinators of cross-shard transactions (``quorate.transactions``).
+"""The store's requests for the coordinators of transactions (``quorate.transactions``).
 
-A client has them in its attribute ``coordinator``. Manual recovery uses ``groups``, ``held`` and ``finish``.
+A client has them in its attribute ``coordinator``. Manual recovery uses ``held`` and ``finish``.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from quorate.kv.client.connection import AS_COORDINATOR
-from quorate.kv.client.records import Key, PreparedIntent, key_bytes
+from quorate.kv.client.records import PreparedIntent
 from quorate.kv.client.requests import Requests
 from quorate.kv.protocol import commands, results, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
@@ -40,19 +40,9 @@ class AsyncCoordinatorClient:
         finally:
             AS_COORDINATOR.reset(before)
 
-    async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
-        """Return the group of each key's shard, or the groups of all shards if ``keys`` is empty."""
-        deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        if not keys:
-            return [shard.group for shard in self._router.shards]
-        return [self._router.shard_of(key_bytes(key)).group for key in keys]
-
     async def prepare(
         self,
-        group: int,
         id_: str,
-        decision: str,
         until: float,
         conditions: Sequence[Condition],
         writes: Sequence[Write],
@@ -60,12 +50,10 @@ class AsyncCoordinatorClient:
         at_once: bool = False,
         timeout: float | None = None,
     ) -> tuple[int, int]:
-        """Prepare a commit in one shard: check its conditions, and store it as an intent until ``finish``.
+        """Prepare a commit: check its conditions, and store it as an intent until ``finish``.
 
         Args:
-            group: The group of the shard.
             id_: The intent's id, ``<transaction>/<participant>``.
-            decision: The key of the transaction's decision, or "" if the decision log is elsewhere.
             until: The transaction's deadline, in seconds since the Unix epoch.
             conditions: The conditions, as for ``commit``.
             writes: The puts and deletes.
@@ -82,61 +70,56 @@ class AsyncCoordinatorClient:
         deadline, seconds = self._deadline(timeout)
         name = id_.encode()
         commit = commit_body(conditions, writes)
-        body = commands.prepare_body(name, decision.encode(), int(until * 1000), commit, at_once)
-        result = await self._requests.submit("prepare", group, commands.PREPARE, body, deadline, seconds)
+        body = commands.prepare_body(name, int(until * 1000), commit, at_once)
+        result = await self._requests.submit("prepare", commands.PREPARE, body, deadline, seconds)
         result = await self._requests.resolve(
-            "prepare", group, commands.PREPARE, body, deadline, seconds, first=result, own_intent=name
+            "prepare", commands.PREPARE, body, deadline, seconds, first=result, own_intent=name
         )
         return result.numbers[0], result.numbers[1]
 
-    async def finish(
-        self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
-    ) -> tuple[int, int]:
+    async def finish(self, id_: str, commit: bool, until: float, *, timeout: float | None = None) -> tuple[int, int]:
         """Commit or abort an intent. Aborting an intent that is not prepared yet prevents it from being prepared.
 
         The other arguments are those of ``prepare``.
 
         Returns:
-            The state (``commands.COMMITTED``, ``commands.ABORTED``, or ``commands.UNDECIDED`` if the shard does not
+            The state (``commands.COMMITTED``, ``commands.ABORTED``, or ``commands.UNDECIDED`` if the store does not
             know the intent), and the commit revision or 0.
         """
         deadline, seconds = self._deadline(timeout)
         body = commands.finish_body(id_.encode(), commit, int(until * 1000))
-        result = await self._requests.submit("finish", group, commands.FINISH, body, deadline, seconds)
+        result = await self._requests.submit("finish", commands.FINISH, body, deadline, seconds)
         return result.numbers[0], result.numbers[1]
 
-    async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
-        """Return all prepared intents of a shard."""
-        response = await self._query("intents", group, wire.INTENTS, b"", timeout)
+    async def held(self, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
+        """Return all prepared intents."""
+        response = await self._query("intents", wire.INTENTS, b"", timeout)
         (count,) = wire.U32.unpack_from(response)
         lockers, _ = results.unpack_lockers(response, 4, count)
-        return [PreparedIntent(group, locker) for locker in lockers]
+        return [PreparedIntent(locker) for locker in lockers]
 
-    async def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
+    async def outcome(self, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
         """Return an intent's state and commit revision, as ``finish`` does.
 
         The state may also be ``commands.PREPARED``.
         """
-        return wire.OUTCOME_RESPONSE.unpack(await self._query("outcome", group, wire.OUTCOME, id_.encode(), timeout))
+        return wire.OUTCOME_RESPONSE.unpack(await self._query("outcome", wire.OUTCOME, id_.encode(), timeout))
 
-    async def _query(self, operation: str, group: int, op: int, argument: bytes, timeout: float | None) -> bytes:
+    async def _query(self, operation: str, op: int, body: bytes, timeout: float | None) -> bytes:
         deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        body = wire.U32.pack(group) + argument
-        return (await self._router.call(operation, group, op, body, deadline, seconds, write=False))[1]
+        return (await self._router.call(operation, op, body, deadline, seconds, write=False))[1]
 
-    async def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
+    async def tidy(self, prefix: str, before: float, *, timeout: float | None = None) -> int:
         """Delete the recorded outcomes of old intents, and return their number.
 
         Args:
-            group: The group of the shard.
             prefix: The prefix of the intents' ids.
             before: Only outcomes with an earlier deadline are deleted. In seconds since the Unix epoch.
             timeout: The time limit in seconds, or None for the client's default.
         """
         deadline, seconds = self._deadline(timeout)
         body = commands.tidy_body(prefix.encode(), int(before * 1000))
-        return (await self._requests.submit("tidy", group, commands.TIDY, body, deadline, seconds)).numbers[0]
+        return (await self._requests.submit("tidy", commands.TIDY, body, deadline, seconds)).numbers[0]
 
 
 def _blocking(
@@ -165,7 +148,6 @@ class CoordinatorClient:
         finally:
             AS_COORDINATOR.reset(before)
 
-    groups = _blocking(AsyncCoordinatorClient.groups)
     prepare = _blocking(AsyncCoordinatorClient.prepare)
     finish = _blocking(AsyncCoordinatorClient.finish)
     held = _blocking(AsyncCoordinatorClient.held)

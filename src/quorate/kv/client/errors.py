@@ -54,7 +54,7 @@ class DeadlineExceededError(KvError):
 class LockedError(DeadlineExceededError):
     """The keys stayed locked until the deadline, so nothing was written.
 
-    The transactions that hold the locks are undecided, or their decisions could not be read.
+    The transactions that hold the locks are prepared, and their coordinator or recovery has yet to finish them.
 
     Args:
         operation: The name of the call, for the message.
@@ -68,8 +68,7 @@ class LockedError(DeadlineExceededError):
     def __init__(self, operation: str, seconds: float, lockers: Sequence[Locker]) -> None:
         self.transactions = list(dict.fromkeys(locker.transaction for locker in lockers))
         shown = ", ".join(self.transactions[:3]) + (", …" if len(self.transactions) > 3 else "")
-        elsewhere = "" if all(locker.decision for locker in lockers) else ", whose decision is stored elsewhere"
-        super().__init__(operation, seconds, False, f"keys are locked by transaction {shown}{elsewhere}")
+        super().__init__(operation, seconds, False, f"keys are locked by transaction {shown}")
 
 
 class OutcomeUnknownError(KvError):

@@ -31,10 +31,9 @@ class TrackedLease:
         on_lost: Called once when it is lost, unless it was untracked before.
     """
 
-    __slots__ = ("group", "id", "on_lost", "ttl", "until")
+    __slots__ = ("id", "on_lost", "ttl", "until")
 
-    def __init__(self, group: int, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
-        self.group = group
+    def __init__(self, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
         self.id = id_
         self.ttl = ttl
         self.until = sent + SAFE_TTL_FRACTION * ttl
@@ -46,26 +45,26 @@ class KeepAlive:
 
     def __init__(self, router: Router) -> None:
         self._router = router
-        self._leases: dict[tuple[int, int], TrackedLease] = {}
-        """The tracked leases, by group and id."""
+        self._leases: dict[int, TrackedLease] = {}
+        """The tracked leases, by id."""
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
-    def track(self, group: int, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
+    def track(self, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
         """Start renewing a lease. ``sent`` is the loop time at which it was requested."""
-        lease = self._leases[group, id_] = TrackedLease(group, id_, ttl, sent, on_lost)
+        lease = self._leases[id_] = TrackedLease(id_, ttl, sent, on_lost)
         asyncio.get_running_loop().call_at(lease.until, self._check, lease)
         self._changed.set()
         if self._task is None:
             self._task = asyncio.create_task(self._renew_forever())
 
-    def untrack(self, group: int, id_: int) -> None:
+    def untrack(self, id_: int) -> None:
         """Stop renewing a lease, without revoking it. An unknown lease is ignored."""
-        self._leases.pop((group, id_), None)
+        self._leases.pop(id_, None)
 
-    def tracks(self, group: int, id_: int) -> bool:
+    def tracks(self, id_: int) -> bool:
         """Return whether the lease is being renewed."""
-        return (group, id_) in self._leases
+        return id_ in self._leases
 
     async def close(self) -> None:
         """Stop all renewals, without calling any callback."""
@@ -76,15 +75,15 @@ class KeepAlive:
                 await self._task
 
     def _expire(self, lease: TrackedLease) -> None:
-        if self._leases.get((lease.group, lease.id)) is lease:
-            del self._leases[lease.group, lease.id]
+        if self._leases.get(lease.id) is lease:
+            del self._leases[lease.id]
             lease.on_lost()
 
     def _check(self, lease: TrackedLease) -> None:
         loop = asyncio.get_running_loop()
         if loop.time() >= lease.until:
             self._expire(lease)
-        elif self._leases.get((lease.group, lease.id)) is lease:
+        elif self._leases.get(lease.id) is lease:
             loop.call_at(lease.until, self._check, lease)
 
     async def _renew_forever(self) -> None:
@@ -100,20 +99,19 @@ class KeepAlive:
                 self._changed.clear()
                 continue
             began = loop.time()
-            groups = {lease.group for lease in self._leases.values()}
-            # Renew concurrently, so that an unresponsive group does not delay the others.
-            await asyncio.gather(*[self._renew(group, shortest / _ROUNDS) for group in groups])
+            if self._leases:
+                await self._renew(shortest / _ROUNDS)
 
-    async def _renew(self, group: int, seconds: float) -> None:
-        leases = [lease for lease in self._leases.values() if lease.group == group]
+    async def _renew(self, seconds: float) -> None:
+        leases = list(self._leases.values())
         sent = asyncio.get_running_loop().time()
-        body = wire.U32.pack(group) + commands.numbers_body([lease.id for lease in leases])
+        body = commands.numbers_body([lease.id for lease in leases])
         try:
             _, response = await self._router.call(
-                "keep-alive", group, wire.KEEP_ALIVE, body, sent + seconds, seconds, write=False
+                "keep-alive", wire.KEEP_ALIVE, body, sent + seconds, seconds, write=False
             )
         except KvError as error:
-            log.info("keep-alive of group %d: %s", group, error)
+            log.info("keep-alive: %s", error)
             return
         gone = set(commands.numbers_of(response))
         for lease in leases:

@@ -87,14 +87,12 @@ class Page:
     Attributes:
         items: The items, in key order.
         next: The first key of the next page, or ``b""`` if this is the last page.
-        revision: The shard's revision at the time of the read.
-        preparing: True if the shard has any intent.
+        revision: The store's revision at the time of the read.
     """
 
-    __slots__ = ("items", "next", "preparing", "revision")
+    __slots__ = ("items", "next", "revision")
 
-    def __init__(self, items: list[Item], following: bytes, revision: int, preparing: bool = False) -> None:
-        self.preparing = preparing
+    def __init__(self, items: list[Item], following: bytes, revision: int) -> None:
         self.items = items
         self.next = following
         self.revision = revision
@@ -104,7 +102,7 @@ class Committed:
     """The result of a successful commit.
 
     Attributes:
-        revision: The shard's revision after the commit.
+        revision: The store's revision after the commit.
         versions: A number for each write: the key's new version for a put, or the number of deleted keys for a
             deletion.
     """
@@ -120,25 +118,21 @@ class Committed:
 
 
 class PreparedIntent:
-    """An intent: the writes that a cross-shard transaction has prepared in one shard.
+    """An intent: the writes that a transaction has prepared in the store.
 
     Attributes:
         id: ``<transaction>/<participant>``.
-        decision: The key of the transaction's decision, or "" if the decision log is not in this store.
         deadline: The transaction's deadline, in seconds since the Unix epoch.
-        group: The group of the shard.
     """
 
-    __slots__ = ("deadline", "decision", "group", "id")
+    __slots__ = ("deadline", "id")
 
-    def __init__(self, group: int, locker: Locker) -> None:
-        self.group = group
+    def __init__(self, locker: Locker) -> None:
         self.id = locker.id.decode("utf-8", "surrogateescape")
-        self.decision = locker.decision.decode("utf-8", "surrogateescape")
         self.deadline = locker.deadline_ms / 1000
 
     def __repr__(self) -> str:
-        return f"PreparedIntent({self.id!r}, group={self.group}, deadline={self.deadline})"
+        return f"PreparedIntent({self.id!r}, deadline={self.deadline})"
 
 
 # ---- Conditions and writes for ``Client.commit``

@@ -2,22 +2,37 @@
 
 import asyncio
 import contextlib
+import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.client.connection import AS_COORDINATOR, ConnectionLostError
-from quorate.kv.client.errors import ConflictError, LockedError, RequestRejectedError
-from quorate.kv.client.intent_resolver import GetResponse, IntentResolver
+from quorate.kv.client.errors import ConflictError, LockedError
 from quorate.kv.client.keepalive import KeepAlive
 from quorate.kv.client.records import Committed, Item, Page
 from quorate.kv.client.routing import Router
 from quorate.kv.client.sessions import Session
-from quorate.kv.protocol import commands, results, wire
+from quorate.kv.protocol import commands, items, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
+from quorate.kv.protocol.lock_wait import LockWait
 from quorate.kv.protocol.results import Result
 from quorate.runtime.process import fork
 
 _STALE = (1 << 63) - 1
+_RESERVE = 500 * MILLISECOND
+"""The time before the deadline in which a write to a locked key is not resent.
+
+It is at most a quarter of the time left.
+
+An attempt that the deadline cuts short would turn ``LockedError`` (not applied) into ``DeadlineExceededError``
+(possibly applied).
+"""
+
+
+def item_of(response: bytes) -> Item | None:
+    """Return the item in a response to GET, or None if the key does not exist."""
+    return Item(items.unpack_item(response, 9)[0]) if response[8] else None
 
 
 @dataclass(slots=True)
@@ -40,7 +55,7 @@ class TransactMetrics:
 
 
 class Requests:
-    """The sessions, leases and counters of one client in one process, and the requests that resolve intents.
+    """The session, leases and counters of one client in one process, and its reads and commits.
 
     In all methods, ``deadline`` is in loop time. Errors name the ``operation`` and its time limit, ``seconds``.
     """
@@ -52,53 +67,37 @@ class Requests:
 
     def _begin(self) -> None:
         self.metrics = TransactMetrics()
-        self.sessions: dict[int, Session] = {}
         self.keep_alive = KeepAlive(self.router)
-        self._resolver = IntentResolver(self)
+        self.session = Session(self.router, self.keep_alive)
 
     def forked(self) -> None:
-        """Leave the sessions, leases and connections to the parent after a fork. The child opens its own."""
-        fork.leave_to_parent((self.keep_alive, self.sessions))
+        """Leave the session, leases and connections to the parent after a fork. The child opens its own."""
+        fork.leave_to_parent((self.keep_alive, self.session))
         self.router.forked()
         self._begin()
 
     async def close(self) -> None:
         await self.keep_alive.close()
-        for session in self.sessions.values():
-            channel = self.router.leading(self.router.current(session.group)) if session.id else None
-            if channel is not None:
-                body = commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body([session.id]))
-                with contextlib.suppress(ConnectionLostError, TimeoutError):
-                    deadline = asyncio.get_running_loop().time() + 0.5
-                    await channel.request(wire.WRITE, wire.TWO_U32.pack(session.group, 0) + body, deadline)
+        channel = self.router.leading() if self.session.id else None
+        if channel is not None:
+            body = commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body([self.session.id]))
+            with contextlib.suppress(ConnectionLostError, TimeoutError):
+                deadline = asyncio.get_running_loop().time() + 0.5
+                await channel.request(wire.WRITE, wire.U32.pack(0) + body, deadline)
         await self.router.close()
-
-    async def group_of(self, key: bytes, deadline: float, seconds: float) -> int:
-        """Return the group of the shard that holds ``key``."""
-        if not self.router.shards:
-            await self.router.ready(deadline, seconds)
-        return self.router.shard_of(key).group
 
     async def read(
         self, key: bytes, revision: int, deadline: float, seconds: float, *, staleness: float, leader: bool = False
-    ) -> GetResponse:
-        """Read a key, after resolving any decided intent on it.
+    ) -> tuple[Item | None, int]:
+        """Read a key. Return its item or None, and the store's revision.
 
         With ``leader``, the request goes to the leader even if any member could serve it.
         """
-        group = await self.group_of(key, deadline, seconds)
-        while True:
-            # The state at a revision that a client has already seen never changes, so no quorum is needed.
-            body = wire.GET_HEAD.pack(_STALE if revision else int(staleness * 1e9), revision) + key
-            at_leader = leader or not staleness or revision != 0
-            _, response = await self.router.call(
-                "get", group, wire.GET, body, deadline, seconds, write=False, leader=at_leader
-            )
-            found = GetResponse(response)
-            if not found.lockers or not await self._resolver.settle("get", group, found.lockers, deadline, seconds):
-                return found
-            # A lagging member may not have applied the resolution yet.
-            staleness = 0.0
+        # The state at a revision that a client has already seen never changes, so no quorum is needed.
+        body = wire.GET_HEAD.pack(_STALE if revision else int(staleness * 1e9), revision) + key
+        at_leader = leader or not staleness or revision != 0
+        _, response = await self.router.call("get", wire.GET, body, deadline, seconds, write=False, leader=at_leader)
+        return item_of(response), wire.U64.unpack_from(response)[0]
 
     async def page(
         self,
@@ -113,35 +112,22 @@ class Requests:
         keys_only: bool = False,
         leader: bool = False,
     ) -> Page:
-        """Read one page of a range in one shard, after resolving the decided intents in that range.
-
-        The page has at most ``limit`` keys. A limit of 0 lets the server choose.
-        """
-        group = await self.group_of(start, deadline, seconds)
+        """Read one page of a range. It has at most ``limit`` keys. A limit of 0 lets the server choose."""
         flags = wire.KEYS_ONLY if keys_only else 0
-        while True:
-            stale = _STALE if revision else int(staleness * 1e9)
-            body = wire.LIST_HEAD.pack(stale, revision, limit, flags) + wire.pack_range(start, end)
-            _, response = await self.router.call(
-                "list", group, wire.LIST, body, deadline, seconds, write=False, leader=leader or not staleness
-            )
-            (now,) = wire.U64.unpack_from(response)
-            (marks,) = wire.U32.unpack_from(response, 8)
-            count = marks & (wire.LIST_PREPARING - 1)
-            items, at = wire.unpack_items(response, 12, count)
-            following, at = wire.unpack_key(response, at)
-            if marks & wire.LIST_HAS_INTENTS:
-                (count,) = wire.U32.unpack_from(response, at)
-                lockers, _ = results.unpack_lockers(response, at + 4, count)
-                if await self._resolver.settle("list", group, lockers, deadline, seconds):
-                    staleness = 0.0
-                    continue
-            return Page([Item(item) for item in items], following, now, bool(marks & wire.LIST_PREPARING))
+        stale = _STALE if revision else int(staleness * 1e9)
+        body = wire.LIST_HEAD.pack(stale, revision, limit, flags) + wire.pack_range(start, end)
+        _, response = await self.router.call(
+            "list", wire.LIST, body, deadline, seconds, write=False, leader=leader or not staleness
+        )
+        (now,) = wire.U64.unpack_from(response)
+        (count,) = wire.U32.unpack_from(response, 8)
+        found, at = wire.unpack_items(response, 12, count)
+        following, _ = wire.unpack_key(response, at)
+        return Page([Item(item) for item in found], following, now)
 
     async def commit(
         self,
         operation: str,
-        group: int,
         conditions: Sequence[Condition],
         writes: Sequence[Write],
         deadline: float,
@@ -150,25 +136,17 @@ class Requests:
         turn: int = 0,
         own_intent: bytes = b"",
     ) -> Committed:
-        """Commit in one shard. ``turn`` is a granted turn or 0, and ``own_intent`` is the deciding transaction."""
-        if len(self.router.shards) > 1:
-            for key in [*[condition.key for condition in conditions], *[write.key for write in writes]]:
-                if self.router.shard_of(key).group != group:
-                    raise RequestRejectedError(
-                        f"{operation}: the keys are in several shards, which requires a transaction "
-                        "(quorate.transactions)"
-                    )
+        """Commit. ``turn`` is a granted turn or 0, and ``own_intent`` is the deciding transaction."""
         body = commit_body(conditions, writes)
-        result = await self.session(group).write(operation, commands.COMMIT, body, deadline, seconds, turn)
+        result = await self.session.write(operation, commands.COMMIT, body, deadline, seconds, turn)
         result = await self.resolve(
-            operation, group, commands.COMMIT, body, deadline, seconds, first=result, own_intent=own_intent
+            operation, commands.COMMIT, body, deadline, seconds, first=result, own_intent=own_intent
         )
         return Committed(result.revision, result.numbers)
 
     async def resolve(
         self,
         operation: str,
-        group: int,
         kind: int,
         body: bytes,
         deadline: float,
@@ -182,37 +160,27 @@ class Requests:
         ``first`` is the result of the first attempt. Raises ConflictError or LockedError.
         """
         result = first
-        if result.status == commands.LOCKED:
-            result = await self._resolver.execute(
-                operation, group, kind, body, deadline, seconds, own_intent=own_intent, first=first
-            )
-        if result.status == commands.LOCKED:
-            raise LockedError(operation, seconds, result.lockers)
+        began = asyncio.get_running_loop().time()
+        left = max(deadline - began, 0.0)
+        wait = LockWait(left - min(left / 4, _RESERVE / SECOND), own_intent)
+        while result.status == commands.LOCKED:
+            pause = wait.next_pause(asyncio.get_running_loop().time() - began, result.lockers)
+            if pause is None:
+                raise LockedError(operation, seconds, result.lockers)
+            # Jitter, with a lower bound so that the pause is never close to zero.
+            await asyncio.sleep(pause * (0.5 + random.random() / 2))
+            result = await self.submit(operation, kind, body, deadline, seconds)
         if result.status == commands.CONFLICT:
             raise ConflictError(result.conflicts)
         return result
 
-    async def submit(
-        self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
-    ) -> Result:
+    async def submit(self, operation: str, kind: int, body: bytes, deadline: float, seconds: float) -> Result:
         """Submit a command once, and return its result, whose status is OK, CONFLICT or LOCKED.
 
         Raises the errors of ``Session.write``.
         """
         before = AS_COORDINATOR.set(AS_COORDINATOR.get() or kind in commands.COORDINATORS)
         try:
-            return await self.session(group).write(operation, kind, body, deadline, seconds)
+            return await self.session.write(operation, kind, body, deadline, seconds)
         finally:
             AS_COORDINATOR.reset(before)
-
-    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
-        """Have a member finish an intent if its transaction is decided. Return True if the intent is finished."""
-        body = wire.U32.pack(group) + id_
-        _, response = await self.router.call("settle", group, wire.SETTLE, body, deadline, seconds, write=False)
-        return response == b"\1"
-
-    def session(self, group: int) -> Session:
-        session = self.sessions.get(group)
-        if session is None:
-            session = self.sessions[group] = Session(self.router, self.keep_alive, group)
-        return session

@@ -1,6 +1,6 @@
 """Routes each request to the right member, and retries it until a deadline.
 
-The router keeps one connection to each member, and knows the shards and their leaders.
+The router keeps one connection to each member, and knows the leader.
 
 An idempotent request (a read, or a write with a session and a sequence number) is resent until it gets a response. It
 goes to the leader that a member names, or to the next member if one does not respond.
@@ -11,9 +11,9 @@ import json
 import os
 import random
 import ssl
-from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -31,17 +31,6 @@ RECONNECT_TIMEOUT = 250 * MILLISECOND
 _FAILURE_MEMORY = 10 * SECOND
 _PAUSE = 5 * MILLISECOND
 _PAUSE_MAX = 200 * MILLISECOND
-
-
-class Shard:
-    """A shard: its first key, its group, and the member id of its last known leader, or 0."""
-
-    __slots__ = ("group", "leader", "start")
-
-    def __init__(self, start: bytes, group: int, leader: int) -> None:
-        self.start = start
-        self.group = group
-        self.leader = leader
 
 
 def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
@@ -73,9 +62,8 @@ class Router:
         self._tls = tls
         self._key = key
         self.members: dict[int, tuple[str, int]] = {}
-        self.shards: list[Shard] = []
-        self._starts: list[bytes] = []
-        self._groups: dict[int, Shard] = {}
+        self._leader = 0
+        """The member id of the last known leader, or 0."""
         self._channels: dict[tuple[str, int], Channel] = {}
         self._connecting: dict[tuple[str, int], asyncio.Task[Channel]] = {}
         self._failed: dict[tuple[str, int], float] = {}
@@ -156,28 +144,17 @@ class Router:
     def _lost(self, address: tuple[str, int]) -> None:
         """Handle a lost connection or majority. The leader may have changed, so another member is tried first."""
         self._failed[address] = asyncio.get_running_loop().time()
-        for shard in self.shards:
-            if self.members.get(shard.leader) == address:
-                shard.leader = 0
+        if self.members.get(self._leader) == address:
+            self._leader = 0
 
-    def _update_topology(self, hello: dict[str, list[dict[str, object]]]) -> None:
+    def _update_topology(self, hello: dict[str, Any]) -> None:
         members: dict[int, tuple[str, int]] = {}
         for member in hello["members"]:
             address = member.get("client")
             if isinstance(address, str):
                 members[int(str(member["id"]))] = parse_addresses(address)[0]
         self.members = members
-        known = {shard.group: shard.leader for shard in self.shards}
-        self.shards = [
-            Shard(
-                bytes.fromhex(str(shard["start"])),
-                int(str(shard["group"])),
-                int(str(shard["leader"])) or known.get(int(str(shard["group"])), 0),
-            )
-            for shard in hello["shards"]
-        ]
-        self._starts = [shard.start for shard in self.shards]
-        self._groups = {shard.group: shard for shard in self.shards}
+        self._leader = hello["leader"] or self._leader
 
     def _candidate(self) -> tuple[str, int]:
         """Return the next member to try, in round-robin order, preferring those that have not failed recently."""
@@ -193,12 +170,10 @@ class Router:
                 return channel
         return await self.channel(self._candidate())
 
-    # ---- Shards
-
     async def ready(self, deadline: float, seconds: float) -> None:
-        """Wait until the shards are known. Raises DeadlineExceededError, which names the time limit ``seconds``."""
+        """Wait until the members are known. Raises DeadlineExceededError, which names the time limit ``seconds``."""
         pause = _PAUSE / SECOND
-        while not self.shards:
+        while not self.members:
             try:
                 await self._any()
             except ConnectionLostError as error:
@@ -207,46 +182,31 @@ class Router:
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, _PAUSE_MAX / SECOND)
 
-    def shard_of(self, key: bytes) -> Shard:
-        """Return the shard of a key. ``ready`` must have returned before."""
-        shards = self.shards
-        return shards[0] if len(shards) == 1 else shards[bisect_right(self._starts, key) - 1]
-
-    def shard_end(self, shard: Shard) -> bytes:
-        """Return the exclusive end of a shard's range, or ``b""`` for the last shard."""
-        at = self.shards.index(shard) + 1
-        return self.shards[at].start if at < len(self.shards) else b""
-
-    def current(self, group: int) -> Shard:
-        """Return the shard of ``group`` in the current shard map. Raises KeyError for an unknown group."""
-        return self._groups[group]
-
     # ---- Requests
 
-    def leading(self, shard: Shard) -> Channel | None:
-        """Return the open connection to the shard's leader, or None."""
-        address = self.members.get(shard.leader)
+    def leading(self) -> Channel | None:
+        """Return the open connection to the leader, or None."""
+        address = self.members.get(self._leader)
         channel = None if address is None else self._channels.get(address)
         return channel if channel is not None and channel.open else None
 
-    async def leader(self, shard: Shard) -> Channel:
-        """Return a connection to the shard's leader, or to a member that may know it. Raises ConnectionLostError."""
-        channel = self.leading(shard)
+    async def leader(self) -> Channel:
+        """Return a connection to the leader, or to a member that may know it. Raises ConnectionLostError."""
+        channel = self.leading()
         if channel is not None:
             return channel
-        address = self.members.get(shard.leader)
+        address = self.members.get(self._leader)
         if address is not None:
             try:
                 return await self.channel(address)
             except ConnectionLostError:
-                shard.leader = 0
+                self._leader = 0
                 raise
         return await self.channel(self._candidate())
 
     async def call(
         self,
         operation: str,
-        group: int,
         op: int,
         body: bytes,
         deadline: float,
@@ -260,7 +220,6 @@ class Router:
 
         Args:
             operation: The name of the call, for error messages.
-            group: The group of the shard.
             op: The request's op code.
             body: The request's body.
             deadline: The deadline, in loop time.
@@ -274,13 +233,13 @@ class Router:
             RequestRejectedError: The member rejected the request.
             CompactedError: The requested revision has been compacted.
         """
+        await self.ready(deadline, seconds)
         pause = _PAUSE / SECOND
         reason = ""
         while True:
-            shard = self.current(group)
             status, response = wire.UNAVAILABLE, b""
             try:
-                channel = await (self.leader(shard) if leader else self._any())
+                channel = await (self.leader() if leader else self._any())
                 waiting = channel.request(op, body, deadline)
                 sent = True
                 status, response = await waiting
@@ -300,10 +259,10 @@ class Router:
             if status == wire.COMPACTED:
                 raise CompactedError(wire.U64.unpack(response)[0])
             if status == wire.NOT_LEADER:
-                before, shard.leader = shard.leader, wire.U16.unpack(response)[0]
+                before, self._leader = self._leader, wire.U16.unpack(response)[0]
                 reason = "there is no leader"
-                if shard.leader and shard.leader != before:
-                    if shard.leader not in self.members:
+                if self._leader and self._leader != before:
+                    if self._leader not in self.members:
                         await self._refresh()
                     continue
             elif status in (wire.UNKNOWN, wire.BUSY):
@@ -314,7 +273,7 @@ class Router:
             pause = min(pause * 2, _PAUSE_MAX / SECOND)
 
     async def _refresh(self) -> None:
-        """Reload the members and shards from a connected member."""
+        """Reload the members and the leader from a connected member."""
         for channel in self._channels.values():
             if channel.open:
                 try:

@@ -1,4 +1,4 @@
-"""A client's session with one shard, which makes each command take effect once, however often it is sent.
+"""A client's session with the store, which makes each command take effect once, however often it is sent.
 
 Source: the request ids of RIFL (Lee et al., 2015). Each command carries its sequence number, and the lowest sequence
 number that still has no response.
@@ -23,9 +23,8 @@ _OPEN_TIMEOUT = 10 * SECOND
 class Session:
     """A session that is opened on first use. ``id`` is 0 until then."""
 
-    def __init__(self, router: Router, keep_alive: KeepAlive, group: int) -> None:
+    def __init__(self, router: Router, keep_alive: KeepAlive) -> None:
         self.id = 0
-        self.group = group
         self._router = router
         self._keep_alive = keep_alive
         self._next = 1
@@ -39,20 +38,20 @@ class Session:
         await asyncio.shield(opening)
 
     async def _open(self) -> None:
-        body = wire.TWO_U32.pack(self.group, 0) + pack_command(
+        body = wire.U32.pack(0) + pack_command(
             commands.OPEN_SESSION,
             commands.open_session_body(TTL // MILLISECOND, secrets.randbits(62) | commands.SESSION_CHOSEN),
         )
         began = asyncio.get_running_loop().time()
         _, response = await self._router.call(
-            "open", self.group, wire.WRITE, body, began + _OPEN_TIMEOUT / SECOND, _OPEN_TIMEOUT / SECOND, write=False
+            "open", wire.WRITE, body, began + _OPEN_TIMEOUT / SECOND, _OPEN_TIMEOUT / SECOND, write=False
         )
         id_ = self.id = unpack_result(response).numbers[0]
-        self._keep_alive.track(self.group, id_, TTL / SECOND, began, lambda: self.lost(id_))
+        self._keep_alive.track(id_, TTL / SECOND, began, lambda: self.lost(id_))
 
     def lost(self, id_: int) -> None:
         """Forget a session that the store has ended. The next command opens a new one."""
-        self._keep_alive.untrack(self.group, id_)
+        self._keep_alive.untrack(id_)
         if self.id == id_:
             self.id = 0
 
@@ -70,6 +69,7 @@ class Session:
     ) -> bytes:
         """Execute a command as ``write`` does, but return the encoded result."""
         if not self.id:
+            await self._router.ready(deadline, seconds)
             await self._opened()
         seq = self._next
         self._next += 1
@@ -77,9 +77,9 @@ class Session:
         in_flight[seq] = None
         try:
             acked = next(iter(in_flight))
-            data = wire.TWO_U32.pack(self.group, turn) + pack_command(kind, body, self.id, seq, acked)
+            data = wire.U32.pack(turn) + pack_command(kind, body, self.id, seq, acked)
             router = self._router
-            channel = router.leading(router.current(self.group))
+            channel = router.leading()
             if channel is not None:
                 try:
                     status, response = await channel.request(wire.WRITE, data, deadline)
@@ -88,9 +88,7 @@ class Session:
                 except (ConnectionLostError, TimeoutError):
                     """The general path below resends it with the same sequence number."""
             sent = channel is not None
-            _, response = await router.call(
-                operation, self.group, wire.WRITE, data, deadline, seconds, write=True, sent=sent
-            )
+            _, response = await router.call(operation, wire.WRITE, data, deadline, seconds, write=True, sent=sent)
             return response
         finally:
             # This also applies after a timeout, because the command will not be resent.

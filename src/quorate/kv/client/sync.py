@@ -119,7 +119,7 @@ class Client:
         return self._inner.metrics
 
     def close(self) -> None:
-        """Close the sessions and connections, and stop the background thread."""
+        """Close the session and connections, and stop the background thread."""
         self._thread.close(self._inner.close)
 
     def get(self, key: Key, *, revision: int = 0, staleness: float = 0.0, timeout: float | None = None) -> Item | None:
@@ -163,9 +163,9 @@ class Client:
         """Apply all writes atomically if all conditions hold. See ``aio.Client.commit``."""
         return self._thread.run(self._inner.commit(conditions, writes, timeout=timeout, transaction=transaction))
 
-    def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
+    def compact(self, revision: int, *, timeout: float | None = None) -> int:
         """Discard the history before a revision. See ``aio.Client.compact``."""
-        return self._thread.run(self._inner.compact(revision, key=key, timeout=timeout))
+        return self._thread.run(self._inner.compact(revision, timeout=timeout))
 
     def transact(self, function: Callable[[Transaction], Value], *, timeout: float | None = None) -> Value:
         """Run a function as a serializable transaction, and return its result. See ``aio.Client.transact``.
@@ -180,9 +180,9 @@ class Client:
 
         return self._thread.run(self._inner.transact(attempt, timeout=timeout))
 
-    def lease(self, ttl: float, *, key: Key = b"\0", timeout: float | None = None) -> Lease:
+    def lease(self, ttl: float, *, timeout: float | None = None) -> Lease:
         """Create a lease of ``ttl`` seconds, which the client renews until it is closed. See ``aio.Client.lease``."""
-        return Lease(self._thread, self._thread.run(self._inner.lease(ttl, key=key, timeout=timeout)))
+        return Lease(self._thread, self._thread.run(self._inner.lease(ttl, timeout=timeout)))
 
     def watch(self, prefix: Key = b"", **options: Any) -> Iterator[Event]:
         """Yield the changes of a key, a prefix or a range. See ``aio.Client.watch``.

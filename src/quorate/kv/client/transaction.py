@@ -21,10 +21,7 @@ UNBOUNDED = 10**9 * SECOND
 
 
 class AsyncTransaction:
-    """The transaction that ``Client.transact`` passes to its function. Nothing is written until that returns.
-
-    All keys must be in one shard.
-    """
+    """The transaction that ``Client.transact`` passes to its function. Nothing is written until that returns."""
 
     def __init__(self, requests: Requests, deadline: float, seconds: float, local: bool = False) -> None:
         """Create a transaction.
@@ -38,11 +35,7 @@ class AsyncTransaction:
         """
         self.revision = 0
         """The revision at which the transaction reads, or 0 before the first read."""
-        self.group = 0
-        """The group of the transaction's shard, or 0 before the first key is used."""
         self.local = local
-        self.preparing = False
-        """True if the shard had an intent during a read. The snapshot may then lack a decided transaction."""
         self._calls = Calls()
         self._requests = requests
         self._deadline = deadline
@@ -50,15 +43,6 @@ class AsyncTransaction:
         self._reads: dict[bytes, int] = {}
         self._ranges: dict[tuple[bytes, bytes], None] = {}
         self._writes: dict[bytes, Write] = {}
-
-    async def _enter(self, key: bytes) -> None:
-        group = await self._requests.group_of(key, self._deadline, self._seconds)
-        if self.group not in (0, group):
-            raise UsageError(
-                f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a "
-                "cross-shard transaction"
-            )
-        self.group = group
 
     @must_await("tx")
     async def get(self, key: Key) -> Item | None:
@@ -68,22 +52,18 @@ class AsyncTransaction:
             The item, or None if the key did not exist.
 
         Raises:
-            UsageError: This transaction has written the key, which has no version before the commit, or the key is in
-                another shard.
+            UsageError: This transaction has written the key, which has no version before the commit.
         """
         data = key_bytes(key)
         if data in self._writes:
             raise UsageError(f"the key {key!r} was written by this transaction: it has no version before the commit")
-        await self._enter(data)
         staleness = UNBOUNDED / SECOND if self.local else 0.0
-        found = await self._requests.read(
+        item, revision = await self._requests.read(
             data, self.revision, self._deadline, self._seconds, staleness=staleness, leader=True
         )
-        item = found.item
-        self.revision = self.revision or found.revision
-        self.preparing = self.preparing or found.preparing
+        self.revision = self.revision or revision
         self._reads[data] = 0 if item is None else item.modified
-        return None if item is None else Item(item)
+        return item
 
     @must_await("tx")
     async def list(self, prefix: Key) -> Sequence[Item]:
@@ -93,13 +73,9 @@ class AsyncTransaction:
 
         Returns:
             The items, in key order.
-
-        Raises:
-            UsageError: The prefix is in another shard, or spans several shards.
         """
         start = key_bytes(prefix)
         end = prefix_end(start)
-        await self._enter(start)
         found: list[Item] = []
         at = start
         while True:
@@ -108,12 +84,10 @@ class AsyncTransaction:
                 at, end, self._deadline, self._seconds, revision=self.revision, staleness=staleness, leader=True
             )
             self.revision = self.revision or page.revision
-            self.preparing = self.preparing or page.preparing
             found += page.items
             if not page.next:
                 break
             at = page.next
-            await self._enter(at)
         self._ranges[start, end] = None
         return found
 
@@ -127,17 +101,15 @@ class AsyncTransaction:
             lease: The id of the lease to attach the key to, or 0 for none.
 
         Raises:
-            UsageError: The key is in another shard, or the key or the value has an invalid size.
+            UsageError: The key or the value has an invalid size.
         """
         write = put(key, value, lease=lease)
-        await self._enter(write.key)
         self._writes[write.key] = write
 
     @must_await("tx")
     async def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits. The errors are those of ``put``."""
         write = delete(key)
-        await self._enter(write.key)
         self._writes[write.key] = write
 
     # ---- For the client

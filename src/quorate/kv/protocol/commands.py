@@ -108,7 +108,7 @@ OUTDATED: Final = 14
 MESSAGES: Final = {
     LOCKED: "keys are locked by a transaction that is not finished",
     FENCED: "the transaction was aborted before it was prepared",
-    LEASED: "a key belongs to a lease, or its lock is held: it cannot be in a cross-shard transaction",
+    LEASED: "a key belongs to a lease, or its lock is held: it cannot be prepared",
     FULL: "too many transactions are prepared here, or too many outcomes are kept",
     OTHER_INTENT: "a different intent with the same id is already prepared",
     TOO_LARGE: f"the commit's reads are too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
@@ -125,7 +125,6 @@ UNDECIDED, COMMITTED, ABORTED, PREPARED = range(4)
 """The states of an intent. PREPARE and FINISH return one, with the commit revision. UNDECIDED means unknown."""
 ID_MAX: Final = 128
 """The maximum size of an intent's id, ``<transaction>/<participant>``, whose parts are X/Open XA names."""
-DECISION_KEY_MAX: Final = 256
 RESERVED: Final = b"quorate/txn/"
 """The prefix of decision records (``decisions``). They cannot be in a PREPARE, and need the DECISION op."""
 RESERVED_END: Final = b"quorate/txn0"
@@ -142,7 +141,7 @@ U64: Final = Struct(">Q")
 PUT_TAIL: Final = Struct(">QQB")
 LOCK_TAIL: Final = Struct(">QQ")
 GRANT: Final = Struct(">QQBI")
-PREPARE_HEAD: Final = Struct(">HHQB")
+PREPARE_HEAD: Final = Struct(">HQB")
 FINISH_HEAD: Final = Struct(">HBQ")
 RESTORE_HEAD: Final = Struct(">QQ")
 STAGED_ITEM, STAGED_LEASE, STAGED_ROW = b"i", b"l", b"r"
@@ -480,25 +479,23 @@ def keys_of(body: bytes) -> list[bytes]:
     return found
 
 
-def prepare_body(id_: bytes, decision: bytes, deadline_ms: int, commit: bytes, at_once: bool = False) -> bytes:
+def prepare_body(id_: bytes, deadline_ms: int, commit: bytes, at_once: bool = False) -> bytes:
     """Encode a PREPARE.
 
     Args:
         id_: The intent's id.
-        decision: The key of the transaction's decision, or empty if the decision log is not in this store.
         deadline_ms: The transaction's deadline, in milliseconds since the Unix epoch.
         commit: The body of a COMMIT.
         at_once: If true, commit in one phase and record the outcome. This is for the only branch of a transaction.
     """
-    return b"".join((PREPARE_HEAD.pack(len(id_), len(decision), deadline_ms, at_once), id_, decision, commit))
+    return b"".join((PREPARE_HEAD.pack(len(id_), deadline_ms, at_once), id_, commit))
 
 
-def prepare_of(body: bytes) -> tuple[bytes, bytes, int, bool, bytes]:
-    """Decode a PREPARE into its id, decision key, deadline, ``at_once`` flag and commit."""
-    size, decision_size, deadline_ms, at_once = PREPARE_HEAD.unpack_from(body)
+def prepare_of(body: bytes) -> tuple[bytes, int, bool, bytes]:
+    """Decode a PREPARE into its id, deadline, ``at_once`` flag and commit."""
+    size, deadline_ms, at_once = PREPARE_HEAD.unpack_from(body)
     at = PREPARE_HEAD.size + size
-    end = at + decision_size
-    return body[PREPARE_HEAD.size : at], body[at:end], deadline_ms, _flag(at_once), body[end:]
+    return body[PREPARE_HEAD.size : at], deadline_ms, _flag(at_once), body[at:]
 
 
 def finish_body(id_: bytes, commit: bool, until_ms: int) -> bytes:

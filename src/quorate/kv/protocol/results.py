@@ -12,7 +12,7 @@ _DONE: Final = Struct(">BQH")
 _ONE_DONE: Final = Struct(">BQHQH")
 _one_done: Final = _ONE_DONE.pack
 _CONFLICT: Final = Struct(">HHQQQ")
-_INTENT: Final = Struct(">HHQ")
+_INTENT: Final = Struct(">HQ")
 
 
 class Cursor:
@@ -65,15 +65,13 @@ class Locker:
 
     Attributes:
         id: ``<transaction>/<participant>``.
-        decision: The key of the transaction's decision, or empty if the decision log is not in this store.
         deadline_ms: The transaction's deadline, in milliseconds since the Unix epoch.
     """
 
-    __slots__ = ("deadline_ms", "decision", "id")
+    __slots__ = ("deadline_ms", "id")
 
-    def __init__(self, id_: bytes, decision: bytes, deadline_ms: int) -> None:
+    def __init__(self, id_: bytes, deadline_ms: int) -> None:
         self.id = id_
-        self.decision = decision
         self.deadline_ms = deadline_ms
 
     @property
@@ -81,12 +79,11 @@ class Locker:
         return self.id.partition(b"/")[0].decode("utf-8", "backslashreplace")
 
     def __repr__(self) -> str:
-        return f"Locker({self.id!r}, {self.decision!r}, {self.deadline_ms})"
+        return f"Locker({self.id!r}, {self.deadline_ms})"
 
 
 def pack_locker(locker: Locker) -> bytes:
-    head = _INTENT.pack(len(locker.id), len(locker.decision), locker.deadline_ms)
-    return b"".join((head, locker.id, locker.decision))
+    return _INTENT.pack(len(locker.id), locker.deadline_ms) + locker.id
 
 
 def unpack_lockers(data: bytes, at: int, count: int) -> tuple[list[Locker], int]:
@@ -94,9 +91,8 @@ def unpack_lockers(data: bytes, at: int, count: int) -> tuple[list[Locker], int]
     cursor = Cursor(data, at, len(data))
     found = []
     for _ in range(count):
-        size, decision_size, deadline_ms = _INTENT.unpack(cursor.take(_INTENT.size, "an intent"))
-        id_ = cursor.take(size, "a name")
-        found.append(Locker(id_, cursor.take(decision_size, "a key"), deadline_ms))
+        size, deadline_ms = _INTENT.unpack(cursor.take(_INTENT.size, "an intent"))
+        found.append(Locker(cursor.take(size, "a name"), deadline_ms))
     return found, cursor.at
 
 
@@ -105,7 +101,7 @@ class Result:
 
     Attributes:
         status: OK, or an error status of ``commands``.
-        revision: The shard's revision after the command.
+        revision: The store's revision after the command.
         numbers: With OK. For a COMMIT, the new version of each put and the number of keys of each deletion. For a
             PREPARE or FINISH, the intent's state and commit revision. Otherwise the id or number that the command
             returns.

@@ -240,9 +240,8 @@ def _check_deleted(deleted: list[Range], written: set[bytes]) -> None:
 
 
 def _check_prepare(body: bytes, keys: list[bytes], ranges: list[Range]) -> None:
-    id_, decision, _, _, commit = commands.prepare_of(body)
+    id_, _, _, commit = commands.prepare_of(body)
     _size("an id", id_, ID_MAX, 1)
-    _size("a decision's key", decision, commands.DECISION_KEY_MAX)
     _, writes, reads = _check_commit(commit, keys, ranges)
     if reads or not (keys or ranges):
         raise RemoteProtocolError("a prepare must have a condition or a write, and no reads")

@@ -2,53 +2,45 @@
 
 A request is ``u32 length, u32 id, u8 op, body``, and a response is ``u32 length, u32 id, u8 status, body``. ``length``
 counts the bytes after it. Requests may be pipelined, and responses may arrive in any order. Integers are big-endian. A
-``range`` is ``u16 length, start, u16 length, end``; it is half-open, and an empty end is unbounded. A ``group`` of 0
-means the group that has the key.
+``range`` is ``u16 length, start, u16 length, end``; it is half-open, and an empty end is unbounded.
 
 Each op is listed with its request body and, after the arrow, the body of a DONE response::
 
     1  HELLO       "QKV", u8 version
-                   -> JSON {"id", "members": [{"id", "client", ...}], "shards": [{"start" (hex), "group", "leader"}]}
-    2  WRITE       u32 group, u32 turn, command
+                   -> JSON {"id", "leader", "members": [{"id", "client", ...}]}
+    2  WRITE       u32 turn, command
                    -> result (``results``)
     3  GET         u64 staleness (ns), u64 revision (0: current), key
-                   -> u64 revision, u8 marks, the item if any, the intent if any
+                   -> u64 revision, u8 1 and the item, or u8 0 if the key does not exist
     4  LIST        u64 staleness, u64 revision, u32 limit, u8 flags, range
-                   -> u64 revision, u32 count and marks, items, u16 length and next key (empty: the end), intents
-    5  WATCH       u32 group, u64 after, range
+                   -> u64 revision, u32 count, items, u16 length and next key (empty: the end)
+    5  WATCH       u64 after, range
                    -> u64 revision; then EVENTS until CANCEL or the end of the connection
     6  CANCEL      u32 id of the WATCH
                    -> empty
-    7  KEEP_ALIVE  u32 group, u64 ids of leases and sessions
+    7  KEEP_ALIVE  u64 ids of leases and sessions
                    -> u64 ids of those that no longer exist
-    8  TURN        u32 group, keys (each u16 length and key)
+    8  TURN        keys (each u16 length and key)
                    -> empty, when it is the sender's turn to write these keys
     9  STATUS      empty
                    -> JSON
-    10 INTENTS     u32 group
-                   -> u32 count, all intents of the shard
-    11 OUTCOME     u32 group, intent id
+    10 INTENTS     empty
+                   -> u32 count, all intents, each ``u16 length, u64 deadline, id``
+    11 OUTCOME     intent id
                    -> u8 state, u64 revision
     12 DECISION    u8 op (WRITE, GET or LIST), its body
                    -> as for that op
-    13 SETTLE      u32 group, intent id
-                   -> u8: 1 if the intent is now finished as decided, 0 if the transaction is undecided
-    14 PROVE       HMAC of the challenge
+    13 PROVE       HMAC of the challenge
                    -> empty; the sender is now a coordinator (``coordinator_auth``)
 
-The ``turn`` of a WRITE is the id of the TURN request that it ends, or 0. A LIST or WATCH covers one shard: that of the
-start key, or that of ``group``. A client continues a LIST with the next key, in the shard that has it.
-
-A GET or LIST of the current state reports the intents that may change the requested keys (``intent_resolver``). A LIST
-reports those in its whole range within the shard, after a ``u32`` count. Each intent is
-``u16 length, u16 length, u64 deadline, id, decision key``.
+The ``turn`` of a WRITE is the id of the TURN request that it ends, or 0. A client continues a LIST with the next key.
 
 Keys under ``quorate/txn/`` hold transaction decisions, and only DECISION reads or changes them. A plain WRITE or GET of
 such a key is rejected, and lists, watches and range deletions skip them. If the cluster has a key, the response to
 HELLO also has "challenge" (hex), and DECISION and the commands PREPARE, FINISH and TIDY are rejected until the client
-sends PROVE. A client that runs into an intent sends SETTLE.
+sends PROVE.
 
-A HELLO with another version than ``VERSION`` is rejected. A client that knows the shards may omit HELLO.
+A HELLO with another version than ``VERSION`` is rejected. A client that knows the leader may omit HELLO.
 """
 
 from struct import Struct
@@ -59,7 +51,7 @@ from quorate.kv.protocol.commands import COMMAND_MAX, KEY_MAX
 from quorate.kv.protocol.items import StoredItem, unpack_item
 
 MAGIC: Final = b"QKV"
-VERSION: Final = 3
+VERSION: Final = 4
 ADDRESS_NAMES: Final = ("peer", "client", "http")
 """The names of the addresses that a member advertises."""
 REQUEST_MAX: Final = COMMAND_MAX + (64 << 10)
@@ -76,8 +68,7 @@ STATUS: Final = 9
 INTENTS: Final = 10
 OUTCOME: Final = 11
 DECISION: Final = 12
-SETTLE: Final = 13
-PROVE: Final = 14
+PROVE: Final = 13
 
 DONE: Final = 0
 EVENTS: Final = 1
@@ -99,10 +90,6 @@ BUSY: Final = 7
 - BUSY: the member is overloaded.
 """
 
-FOUND, HAS_INTENT, PREPARING = 1, 2, 4
-"""The marks of a GET response: the key exists; an intent may change it; the shard has an intent on any key."""
-LIST_HAS_INTENTS, LIST_PREPARING = 1 << 31, 1 << 30
-"""The corresponding marks of a LIST response, in the high bits of its count."""
 KEYS_ONLY: Final = 1
 """The flag of LIST that omits the values."""
 
@@ -111,10 +98,8 @@ _head: Final = HEAD.pack
 U16: Final = Struct(">H")
 U32: Final = Struct(">I")
 U64: Final = Struct(">Q")
-TWO_U32: Final = Struct(">II")
 GET_HEAD: Final = Struct(">QQ")
 LIST_HEAD: Final = Struct(">QQIB")
-WATCH_HEAD: Final = Struct(">IQ")
 EVENTS_HEAD: Final = Struct(">QI")
 OUTCOME_RESPONSE: Final = Struct(">BQ")
 _OVERHEAD: Final = 5

@@ -2,17 +2,17 @@
 
 The paths are below ``/quorate/v1/``::
 
-    GET    status                            this member, its groups, their leaders and their members
-    PUT    groups/G/members/N                add member N; the body has its addresses: {"peer": "host:port", ...}
-    DELETE groups/G/members/N                remove member N
-    PUT    groups/G/leader/N                 transfer the leadership to member N
-    PUT    groups/G/snapshot                 ensure a snapshot with all acknowledged writes; returns {"index": I}
-    GET    groups/G/snapshot?index=&offset=  read a chunk of it (``consensus.paxos.snapshot_transfer``)
+    GET    status                   this member, the leader and the members
+    PUT    members/N                add member N; the body has its addresses: {"peer": "host:port", ...}
+    DELETE members/N                remove member N
+    PUT    leader/N                 transfer the leadership to member N
+    PUT    snapshot                 ensure a snapshot with all acknowledged writes; returns {"index": I}
+    GET    snapshot?index=&offset=  read a chunk of it (``consensus.paxos.snapshot_transfer``)
 
 If a chunk has another index than the requested one, the snapshot has been replaced, and the client must start again.
 
 The query parameter ``timeout_ms`` of a membership change limits how long a new member may take to catch up (default: 30
-s). Any member accepts a change and forwards it to the group's leader. While there is no leader, it responds with 503.
+s). Any member accepts a change and forwards it to the leader. While there is no leader, it responds with 503.
 
 The socket's file permissions are the only access control: the member's own user may do all of this. The public HTTP
 port serves only ``status``.
@@ -61,21 +61,19 @@ class AdminApi:
         if request.path == STATUS:
             return self.status(request)
         words = request.path.removeprefix(PREFIX).split("/")
-        if len(words) == 3 and words[0] == "groups" and _is_number(words[1]) and words[2] == SNAPSHOT:
-            return self._snapshot(request, int(words[1]))
-        if len(words) != 4 or words[0] != "groups" or not (_is_number(words[1]) and _is_number(words[3])):
+        if words == [SNAPSHOT]:
+            return self._snapshot(request)
+        if len(words) != 2 or not _is_number(words[1]):
             return not_found()
-        group, sid = int(words[1]), int(words[3])
-        if group not in self._host.groups:
-            return error_response(404, f"there is no group {group}")
+        sid = int(words[1])
         if not 1 <= sid <= 0xFFFF:
             return error_response(400, f"member {sid}: expected a number from 1 to 65535")
-        if words[2] == "members":
-            return self._members(request, group, sid)
-        if words[2] == "leader":
+        if words[0] == "members":
+            return self._members(request, sid)
+        if words[0] == "leader":
             if request.method != "PUT":
                 return method_not_allowed("PUT")
-            return self._change(group, lambda ended: self._host.hand_over(group, sid, ended))
+            return self._change(lambda ended: self._host.hand_over(1, sid, ended))
         return not_found()
 
     def status(self, request: Request) -> Response:
@@ -84,29 +82,22 @@ class AdminApi:
 
     def _status(self) -> dict[str, object]:
         host = self._host
-        groups = []
-        for number, group in host.groups.items():
-            log = group.peer.acceptor.log
-            groups.append(
-                {
-                    "group": number,
-                    "leader": group.leader,
-                    "leading": group.leading,
-                    "applied": group.applied,
-                    "last": log.last,
-                    "ballot": group.peer.acceptor.promised,
-                    "members": [
-                        {"id": member.sid, **host.settings.resolve(member).addresses} for member in log.members
-                    ],
-                }
-            )
-        errors = internal_errors.repeated()
-        return {"id": host.settings.sid, "groups": groups, "internal_errors": errors, "build": builds.running()}
+        group = host.groups[1]
+        log = group.peer.acceptor.log
+        return {
+            "id": host.settings.sid,
+            "leader": group.leader,
+            "leading": group.leading,
+            "applied": group.applied,
+            "last": log.last,
+            "ballot": group.peer.acceptor.promised,
+            "members": [{"id": member.sid, **host.settings.resolve(member).addresses} for member in log.members],
+            "internal_errors": internal_errors.repeated(),
+            "build": builds.running(),
+        }
 
-    def _snapshot(self, request: Request, number: int) -> Response | Pending:
-        group = self._host.groups.get(number)
-        if group is None:
-            return error_response(404, f"there is no group {number}")
+    def _snapshot(self, request: Request) -> Response | Pending:
+        group = self._host.groups[1]
         pending = Pending()
         if request.method == "PUT":
             service = group.service
@@ -116,7 +107,7 @@ class AdminApi:
                 if has_leader:
                     group.back_up(lambda index: pending.respond(json_response({"index": index})))
                 else:
-                    pending.respond(error_response(503, f"group {number} has no leader"))
+                    pending.respond(error_response(503, "there is no leader"))
 
             service.read(fresh)
             return pending
@@ -135,12 +126,12 @@ class AdminApi:
             return error_response(400, str(error))
         return pending
 
-    def _members(self, request: Request, group: int, sid: int) -> Response | Pending:
+    def _members(self, request: Request, sid: int) -> Response | Pending:
         host = self._host
         text = request.argument("timeout_ms") or ""
         timeout = min(int(text) * MILLISECOND, DAY) if _is_number(text) else _CHANGE_TIMEOUT
         if request.method == "DELETE":
-            return self._change(group, lambda ended: host.remove_member(group, sid, timeout, ended))
+            return self._change(lambda ended: host.remove_member(1, sid, timeout, ended))
         if request.method != "PUT":
             return method_not_allowed("DELETE, PUT")
         try:
@@ -150,9 +141,9 @@ class AdminApi:
             valid = False
         if not valid or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')
-        return self._change(group, lambda ended: host.add_member(group, PaxosMember(sid, addresses), timeout, ended))
+        return self._change(lambda ended: host.add_member(1, PaxosMember(sid, addresses), timeout, ended))
 
-    def _change(self, group: int, begin: Callable[[Callable[[QuorateError | None], None]], None]) -> Response | Pending:
+    def _change(self, begin: Callable[[Callable[[QuorateError | None], None]], None]) -> Response | Pending:
         pending = Pending()
 
         def ended(error: QuorateError | None) -> None:

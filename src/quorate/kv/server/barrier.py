@@ -1,4 +1,4 @@
-"""Waits until a member's copy of a shard is current, so that an election is only a delay for its clients."""
+"""Waits until a member's copy of the store is current, so that an election is only a delay for its clients."""
 
 from collections.abc import Callable
 from functools import partial
@@ -16,7 +16,7 @@ _Callback = Callable[[bool], None]
 
 
 class ReadBarrier:
-    """Repeats a shard's ``read`` while there is no leader. All waiting requests share the attempts.
+    """Repeats the store's ``read`` while there is no leader. All waiting requests share the attempts.
 
     Attributes:
         passed: True once the copy has been current.

@@ -1,4 +1,4 @@
-"""Forwards the commands of HTTP clients to the leader of their shard.
+"""Forwards the commands of HTTP clients to the leader.
 
 A command is sent only once. If the connection breaks before the response arrives, or the leader steps down, the outcome
 is unknown, and the response to the client says so.
@@ -38,39 +38,42 @@ class Forwarder:
 
     Args:
         env: The environment.
+        service: The store on this member.
         addresses: Returns the members' client addresses, by member id.
         keys: Returns the cluster's keys.
     """
 
-    def __init__(self, env: Environment, addresses: Callable[[], dict[int, str]], keys: Keys = no_key) -> None:
+    def __init__(
+        self, env: Environment, service: KvService, addresses: Callable[[], dict[int, str]], keys: Keys = no_key
+    ) -> None:
         self._env = env
+        self._service = service
         self._addresses = addresses
         self._keys = keys
         self._channels: dict[str, _Channel] = {}
 
-    def submit(self, service: KvService, command: bytes, callback: ResponseCallback) -> None:
+    def submit(self, command: bytes, callback: ResponseCallback) -> None:
         """Submit a command that has passed ``kv.protocol.validation``."""
 
         def attempt(on_response: ResponseCallback) -> None:
-            if service.leading:
-                service.submit(
+            if self._service.leading:
+                self._service.submit(
                     command,
                     lambda result: on_response(wire.UNKNOWN, b"") if result is None else on_response(wire.DONE, result),
                 )
             else:
-                # Sent as DECISION, because the command may finish a transaction that blocks it.
-                body = bytes((wire.WRITE,)) + wire.TWO_U32.pack(service.replica.group, 0) + command
-                self._send(service, wire.DECISION, body, on_response)
+                # Sent as DECISION, because a member may send any command, such as those of a restore.
+                self._send(wire.DECISION, bytes((wire.WRITE,)) + wire.U32.pack(0) + command, on_response)
 
         self._hold(attempt, callback, (wire.UNAVAILABLE,))
 
-    def keep_alive(self, service: KvService, lease: int, callback: ResponseCallback) -> None:
+    def keep_alive(self, lease: int, callback: ResponseCallback) -> None:
         """Renew a lease. If the lease exists, the callback gets DONE and an empty body."""
         ids = wire.U64.pack(lease)
 
         def attempt(on_response: ResponseCallback) -> None:
-            if service.leading:
-                service.keep_alive(
+            if self._service.leading:
+                self._service.keep_alive(
                     [lease],
                     lambda gone: (
                         on_response(wire.UNAVAILABLE, b"")
@@ -79,7 +82,7 @@ class Forwarder:
                     ),
                 )
             else:
-                self._send(service, wire.KEEP_ALIVE, wire.U32.pack(service.replica.group) + ids, on_response)
+                self._send(wire.KEEP_ALIVE, ids, on_response)
 
         # Renewals are idempotent, so they are also retried after UNKNOWN.
         self._hold(attempt, callback, (wire.UNAVAILABLE, wire.UNKNOWN))
@@ -99,8 +102,8 @@ class Forwarder:
 
         attempt(on_response)
 
-    def _send(self, service: KvService, op: int, body: bytes, callback: ResponseCallback) -> None:
-        leader = service.leader
+    def _send(self, op: int, body: bytes, callback: ResponseCallback) -> None:
+        leader = self._service.leader
         address = self._addresses().get(leader)
         if address is None:
             callback(wire.UNAVAILABLE, b"")
@@ -109,7 +112,7 @@ class Forwarder:
         if channel is None or channel.is_closed:
             channel = self._channels[address] = _Channel(self._env, self._keys)
             self._env.connect(*split_host_port(address), channel, _CONNECT_TIMEOUT // MILLISECOND)
-        channel.request(op, body, callback, lambda: service.leader == leader)
+        channel.request(op, body, callback, lambda: self._service.leader == leader)
 
     def close(self) -> None:
         for channel in self._channels.values():

@@ -1,10 +1,9 @@
-"""A member's Prometheus metrics at ``/metrics``: its groups, the store of each group, its disk and its process.
+"""A member's Prometheus metrics at ``/metrics``: its Paxos group, its store, its disk and its process.
 
-The names follow Prometheus' conventions (base units, ``_total`` for counters). The label ``group`` numbers the shards
-from 1.
+The names follow Prometheus' conventions (base units, ``_total`` for counters).
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from quorate.common import internal_errors
@@ -12,7 +11,6 @@ from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, proce
 from quorate.common.process_usage import ProcessUsage
 from quorate.consensus.paxos.host import Host
 from quorate.kv.server.server import KvServer
-from quorate.kv.server.service import KvService
 from quorate.net.http.message import Request, Response, method_not_allowed
 
 PATH = "/metrics"
@@ -41,9 +39,8 @@ class Metrics:
         return Response(200, encode([*self.collect(), *process_families(self._usage())]), CONTENT_TYPE)
 
     def collect(self) -> Iterator[Family]:
-        services = self._server.shards.services
-        yield from self._groups()
-        yield from self._store(services)
+        yield from self._paxos()
+        yield from self._store()
         yield labelled("quorate_kv_connections", "Clients connected", "gauge", [({}, self._server.connections)])
         yield internal_errors.metric()
         syncs = self._syncs
@@ -59,55 +56,38 @@ class Metrics:
             "quorate_journal_sync_max_seconds", "Duration of the slowest sync", "gauge", [({}, syncs.max_ms / 1000)]
         )
 
-    def _groups(self) -> Iterator[Family]:
-        groups = self._host.groups
+    def _paxos(self) -> Iterator[Family]:
+        group = self._host.groups[1]
+        log = group.peer.acceptor.log
+        yield _gauge("paxos_leading", "1 if this member leads the group", group.leading)
+        yield _gauge("paxos_leader", "Member id of the leader, 0 if unknown", group.leader)
+        yield _gauge("paxos_members", "Members of the group", len(log.sids))
+        yield _gauge("paxos_last_index", "Last index in the log", log.last)
+        yield _gauge("paxos_decided_index", "Last index known to be chosen", log.decided)
+        yield _gauge("paxos_applied_index", "Last index applied", group.applied)
+        yield _gauge("paxos_first_index", "Last index that is only in a snapshot", log.base)
 
-        def family(name: str, text: str, values: Iterable[tuple[int, float]]) -> Family:
-            return labelled(
-                f"quorate_paxos_{name}", text, "gauge", [({"group": str(of)}, value) for of, value in values]
-            )
+    def _store(self) -> Iterator[Family]:
+        service = self._server.service
+        machine = service.machine
+        yield _gauge("kv_revision", "Revision of the store", machine.store.revision)
+        yield _gauge("kv_compacted_revision", "Oldest readable revision", machine.store.compacted)
+        yield _gauge("kv_keys", "Keys", len(machine.store.current))
+        yield _gauge("kv_leases", "Leases, including Consul sessions", len(machine.leases))
+        yield _gauge("kv_sessions", "Sessions of clients", len(machine.sessions))
+        yield _gauge("kv_intents", "Prepared branches of transactions", len(machine.locks.intents))
+        yield _gauge("kv_outcomes", "Stored outcomes of transactions", len(machine.outcomes.of))
+        yield _gauge("kv_watches", "Watches on this member", len(service.watches))
+        yield labelled(
+            "quorate_kv_commands",
+            "Commands this member proposed as leader",
+            "counter",
+            [({}, service.proposed_commands)],
+        )
+        yield labelled(
+            "quorate_kv_batches", "Batches this member proposed as leader", "counter", [({}, service.proposed_batches)]
+        )
 
-        yield family(
-            "leading", "1 if this member leads the group", ((of, group.leading) for of, group in groups.items())
-        )
-        yield family(
-            "leader", "Member id of the leader, 0 if unknown", ((of, group.leader) for of, group in groups.items())
-        )
-        logs = {of: group.peer.acceptor.log for of, group in groups.items()}
-        yield family("members", "Members of the group", ((of, len(log.sids)) for of, log in logs.items()))
-        yield family("last_index", "Last index in the log", ((of, log.last) for of, log in logs.items()))
-        yield family("decided_index", "Last index known to be chosen", ((of, log.decided) for of, log in logs.items()))
-        yield family("applied_index", "Last index applied", ((of, group.applied) for of, group in groups.items()))
-        yield family(
-            "first_index", "Last index that is only in a snapshot", ((of, log.base) for of, log in logs.items())
-        )
 
-    def _store(self, services: Iterable[KvService]) -> Iterator[Family]:
-        machines = {str(service.replica.group): service.machine for service in services}
-
-        def family(name: str, text: str, values: Iterable[tuple[str, float]]) -> Family:
-            return labelled(f"quorate_kv_{name}", text, "gauge", [({"group": of}, value) for of, value in values])
-
-        yield family("revision", "Revision of the store", ((of, m.store.revision) for of, m in machines.items()))
-        yield family(
-            "compacted_revision", "Oldest readable revision", ((of, m.store.compacted) for of, m in machines.items())
-        )
-        yield family("keys", "Keys", ((of, len(m.store.current)) for of, m in machines.items()))
-        yield family("leases", "Leases, including Consul sessions", ((of, len(m.leases)) for of, m in machines.items()))
-        yield family("sessions", "Sessions of clients", ((of, len(m.sessions)) for of, m in machines.items()))
-        yield family(
-            "intents",
-            "Prepared intents of cross-shard transactions",
-            ((of, len(m.locks.intents)) for of, m in machines.items()),
-        )
-        yield family(
-            "outcomes",
-            "Stored outcomes of cross-shard transactions",
-            ((of, len(m.outcomes.of)) for of, m in machines.items()),
-        )
-        watches = [({"group": str(service.replica.group)}, len(service.watches)) for service in services]
-        yield labelled("quorate_kv_watches", "Watches on this member", "gauge", watches)
-        proposed = [({"group": str(service.replica.group)}, service.proposed_commands) for service in services]
-        yield labelled("quorate_kv_commands", "Commands this member proposed as leader", "counter", proposed)
-        batches = [({"group": str(service.replica.group)}, service.proposed_batches) for service in services]
-        yield labelled("quorate_kv_batches", "Batches this member proposed as leader", "counter", batches)
+def _gauge(name: str, text: str, value: float) -> Family:
+    return labelled(f"quorate_{name}", text, "gauge", [({}, value)])

@@ -1,4 +1,4 @@
-"""The leader's choice of when to compact a shard's history, and up to which revision."""
+"""The leader's choice of when to compact the store's history, and up to which revision."""
 
 from typing import Final
 

@@ -1,11 +1,10 @@
-"""Handles client requests (``kv.protocol.wire``), and routes each to the shard of its keys."""
+"""Handles client requests (``kv.protocol.wire``)."""
 
 import json
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from quorate import builds
 from quorate.common import internal_errors
@@ -14,13 +13,11 @@ from quorate.common.environment import Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, coordinator_auth, items, results, validation, wire
-from quorate.kv.protocol.commands import COMMIT, PREPARE, SEQUENCE, Command
+from quorate.kv.protocol.commands import Command
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.validation import Range
 from quorate.kv.server.connections import IN_FLIGHT_MAX, LARGE, ClientConnection, Connections
 from quorate.kv.server.service import KvService
 from quorate.kv.server.watches import Watch
-from quorate.kv.store.intents import Intent
 from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
@@ -29,39 +26,9 @@ _COORDINATORS = (
     b"this is for coordinators of transactions, and this connection has not proved that it is one: "
     b"give the coordinator the cluster's key (docs/kv.md, decisions of transactions)"
 )
-Settle = Callable[[Sequence[tuple[KvService, Intent]], Callable[[object], None]], None]
-"""Finishes the decided intents. The callback gets True if there was one, False if not, and any other value on
-failure.
-"""
 LIST_BYTES = 4 << 20
 LIST_ITEMS = 50_000
 """A LIST response ends early at this many bytes or items, as if it had reached its limit."""
-
-
-class Shards:
-    """A member's shard services, by key range and by group."""
-
-    def __init__(self, services: Sequence[KvService]) -> None:
-        self.services = sorted(services, key=lambda service: service.start)
-        self._starts = [service.start for service in self.services]
-        self._groups = {service.replica.group: service for service in services}
-
-    def of_key(self, key: bytes) -> KvService:
-        return self.services[bisect_right(self._starts, key) - 1]
-
-    def of_group(self, group: int) -> KvService | None:
-        return self._groups.get(group)
-
-    def of_keys(self, keys: Sequence[bytes], ranges: Sequence[Range] = ()) -> KvService | None:
-        """Return the shard that has all the keys and the whole of all the ranges, or None if there is none."""
-        found = self.of_key(keys[0] if keys else ranges[0][0])
-        if len(self.services) > 1:
-            if any(self.of_key(key) is not found for key in keys):
-                return None
-            for start, end in ranges:
-                if self.of_key(start) is not found or (found.end and (not end or end > found.end)):
-                    return None
-        return found
 
 
 class KvServer(Connections):
@@ -75,7 +42,8 @@ class KvServer(Connections):
         key_file: The path of the file that has these keys.
     """
 
-    settle: Settle
+    service: KvService
+    """The store on this member. It must be set before the first connection is accepted."""
 
     def __init__(
         self,
@@ -89,37 +57,27 @@ class KvServer(Connections):
         self.describe = describe
         self.keys = keys
         self.key_file = key_file
-        self.shards = Shards([])
-
-    def serve(self, services: Sequence[KvService]) -> None:
-        self.shards = Shards(services)
 
     def accept(self) -> "RequestHandler":
         return RequestHandler(self)
 
     def status(self) -> dict[str, Any]:
-        shards = [
-            {
-                "group": service.replica.group,
-                "start": service.start.hex(),
-                "leader": service.leader,
-                "leading": service.leading,
-                "applied": service.replica.applied,
-                "revision": service.machine.store.revision,
-                "compacted": service.machine.store.compacted,
-                "keys": len(service.machine.store.current),
-                "leases": len(service.machine.leases),
-                "delays": len(service.machine.delays),
-                "sessions": len(service.machine.sessions),
-                "watches": len(service.watches),
-                "intents": len(service.machine.locks.intents),
-            }
-            for service in self.shards.services
-        ]
+        service = self.service
+        machine = service.machine
         return {
             **self.describe(),
             "connections": len(self._connections),
-            "shards": shards,
+            "leader": service.leader,
+            "leading": service.leading,
+            "applied": service.replica.applied,
+            "revision": machine.store.revision,
+            "compacted": machine.store.compacted,
+            "keys": len(machine.store.current),
+            "leases": len(machine.leases),
+            "delays": len(machine.delays),
+            "sessions": len(machine.sessions),
+            "watches": len(service.watches),
+            "intents": len(machine.locks.intents),
             "internal_errors": internal_errors.repeated(),
             "build": builds.running(),
         }
@@ -136,26 +94,25 @@ class RequestHandler(ClientConnection):
         self._is_coordinator = not any(server.keys())
         """True if the client may access transaction decisions."""
         self._challenge = b""
-        self._watches: dict[int, tuple[KvService, Watch]] = {}
+        self._watches: dict[int, Watch] = {}
         self._turns: dict[int, object] = {}
         """The owner objects in the ``FairQueue``, by the id of their TURN request."""
 
     def closed(self, reason: str) -> None:
         super().closed(reason)
-        for service, watch in self._watches.values():
-            service.watches.remove(watch)
+        for watch in self._watches.values():
+            self._server.service.watches.remove(watch)
         self._watches.clear()
         now = self._server.env.now()
-        for service in self._server.shards.services:
-            for owner in self._turns.values():
-                service.turns.forget(now, owner)
+        for owner in self._turns.values():
+            self._server.service.turns.forget(now, owner)
         self._turns.clear()
 
     def _catch_up(self) -> None:
-        for service, watch in list(self._watches.values()):
+        for watch in list(self._watches.values()):
             if self._paused:
                 break
-            service.resume_watch(watch)
+            self._server.service.resume_watch(watch)
 
     def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
         while requests:
@@ -177,7 +134,7 @@ class RequestHandler(ClientConnection):
             except RemoteProtocolError:
                 raise
             except Exception:
-                self._failed(id_, changes=op in (wire.WRITE, wire.DECISION, wire.SETTLE))
+                self._failed(id_, changes=op in (wire.WRITE, wire.DECISION))
             if self._paused:
                 self._requests = requests
                 return
@@ -198,20 +155,22 @@ class RequestHandler(ClientConnection):
             raise RemoteProtocolError(f"a request of unknown kind {op!r} about decisions")
 
     def _write(self, id_: int, body: bytes, decides: bool = False) -> None:
-        group, turn = wire.TWO_U32.unpack_from(body) if len(body) >= wire.TWO_U32.size else _raise_too_short(body)
-        command = body[wire.TWO_U32.size :]
+        if len(body) < wire.U32.size:
+            _raise_too_short(body)
+        (turn,) = wire.U32.unpack_from(body)
+        command = body[wire.U32.size :]
         put = commands.put_at(command, 0, len(command))
         if put is None or put[1] != len(command):
-            self._write_checked(id_, group, turn, command, decides)
+            self._write_checked(id_, turn, command, decides)
             return
         read, _ = put
         key = read[4][0]
         if not decides and key.startswith(commands.RESERVED):
             self.respond(id_, wire.REFUSED, _DECISIONS)
         else:
-            self._submit(id_, self._server.shards.of_key(key), turn, [key], command, read)
+            self._submit(id_, turn, [key], command, read)
 
-    def _write_checked(self, id_: int, group: int, turn: int, command: bytes, decides: bool) -> None:
+    def _write_checked(self, id_: int, turn: int, command: bytes, decides: bool) -> None:
         """Validate and submit a command that is not on the fast path."""
         kind, keys, ranges = validation.check(command)
         if not decides and (ranges or keys) and validation.concerns_decisions(command, kind, keys, ranges):
@@ -220,28 +179,11 @@ class RequestHandler(ClientConnection):
         if kind in commands.COORDINATORS and not self._is_coordinator:
             self.respond(id_, wire.REFUSED, _COORDINATORS)
             return
-        shards = self._server.shards
-        service = shards.of_group(group) if group else None
-        # A member deletes a range shard by shard, and names the group itself.
-        if kind in (COMMIT, SEQUENCE, PREPARE) and (keys or (ranges and not (decides and group))):
-            service = shards.of_keys(keys, ranges)
-            if service is None:
-                self.respond(
-                    id_,
-                    wire.REFUSED,
-                    b"the keys are in several shards, but a commit covers only one: use a transaction "
-                    b"(quorate.transactions)",
-                )
-                return
-        if service is None:
-            self.respond(id_, wire.REFUSED, f"there is no group {group}".encode())
-        else:
-            self._submit(id_, service, turn, keys, command, commands.batch_of(command)[0])
+        self._submit(id_, turn, keys, command, commands.batch_of(command)[0])
 
-    def _submit(
-        self, id_: int, service: KvService, turn: int, keys: Sequence[bytes], command: bytes, read: Command
-    ) -> None:
-        """Submit a command to the shard's leader. ``read`` is the decoded form of ``command``."""
+    def _submit(self, id_: int, turn: int, keys: Sequence[bytes], command: bytes, read: Command) -> None:
+        """Submit a command if this member is the leader. ``read`` is the decoded form of ``command``."""
+        service = self._server.service
         if not service.replica.leading:
             self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
             return
@@ -277,30 +219,25 @@ class RequestHandler(ClientConnection):
         if not decides and key.startswith(commands.RESERVED):
             self.respond(id_, wire.REFUSED, _DECISIONS)
             return
-        service = self._server.shards.of_key(key)
 
         def ready(fresh: bool) -> None:
             if not fresh:
                 self.respond(id_, wire.UNAVAILABLE)
             elif self._paused:
-                self._hold(partial(self._send_item, id_, service, key, revision))
+                self._hold(partial(self._send_item, id_, key, revision))
             else:
-                self._send_item(id_, service, key, revision)
+                self._send_item(id_, key, revision)
 
-        service.read(ready, staleness)
+        self._server.service.read(ready, staleness)
 
-    def _send_item(self, id_: int, service: KvService, key: bytes, revision: int) -> None:
+    def _send_item(self, id_: int, key: bytes, revision: int) -> None:
         try:
-            store = service.machine.store
-            if revision and not self._readable(id_, service, revision):
+            store = self._server.service.machine.store
+            if revision and not self._readable(id_, revision):
                 return
             item = store.at(key, revision) if revision else store.current.get(key)
             head = wire.U64.pack(store.revision)
-            locks = service.machine.locks
-            if locks.intents:
-                intents = () if revision else locks.changing(key, None)
-                self._respond_get(id_, head, item, intents)
-            elif item is None:
+            if item is None:
                 self.respond(id_, wire.DONE, head + b"\0")
             elif len(item.value) < LARGE:
                 self.respond(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
@@ -309,13 +246,15 @@ class RequestHandler(ClientConnection):
         except Exception:
             self._failed(id_)
 
-    def _read(self, id_: int, service: KvService, send_response: Callable[[], None], staleness: int = 0) -> None:
-        """Call ``send_response`` when the shard is fresh enough and the client is reading.
+    def _read(self, id_: int, send_response: Callable[[], None], staleness: int = 0) -> None:
+        """Call ``send_response`` when the store is fresh enough and the client is reading.
 
         The response may be large.
         """
         guarded = partial(self._guarded, id_, send_response)
-        service.read(lambda fresh: self._hold(guarded) if fresh else self.respond(id_, wire.UNAVAILABLE), staleness)
+        self._server.service.read(
+            lambda fresh: self._hold(guarded) if fresh else self.respond(id_, wire.UNAVAILABLE), staleness
+        )
 
     def _guarded(self, id_: int, send_response: Callable[[], None]) -> None:
         try:
@@ -323,21 +262,9 @@ class RequestHandler(ClientConnection):
         except Exception:
             self._failed(id_)
 
-    def _respond_get(self, id_: int, head: bytes, item: StoredItem | None, intents: Sequence[Intent]) -> None:
-        """Respond to GET in a shard that has intents."""
-        marks = wire.PREPARING
-        pieces: list[bytes] = []
-        if item is not None:
-            marks |= wire.FOUND
-            pieces += items.pieces_of(item)
-        if intents:
-            marks |= wire.HAS_INTENT
-            pieces.append(results.pack_locker(intents[0]))
-        self._respond_pieces(id_, wire.DONE, (head, bytes((marks,)), *pieces))
-
-    def _readable(self, id_: int, service: KvService, revision: int) -> bool:
+    def _readable(self, id_: int, revision: int) -> bool:
         """Return True if the revision is readable. Otherwise respond with the error."""
-        store = service.machine.store
+        store = self._server.service.machine.store
         if revision < store.compacted:
             self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
         elif revision > store.revision:
@@ -356,18 +283,16 @@ class RequestHandler(ClientConnection):
                 _raise_too_short(body)
             found = self._watches.pop(wire.U32.unpack(body)[0], None)
             if found is not None:
-                found[0].watches.remove(found[1])
+                self._server.service.watches.remove(found)
             self.respond(id_, wire.DONE)
         elif op == wire.KEEP_ALIVE:
             self._keep_alive(id_, body)
         elif op == wire.TURN:
             self._turn(id_, body)
         elif op == wire.INTENTS:
-            self._intents(id_, body)
+            self._intents(id_)
         elif op == wire.OUTCOME:
             self._outcome(id_, body)
-        elif op == wire.SETTLE:
-            self._settle(id_, body)
         elif op == wire.PROVE:
             self._prove(id_, body)
         elif op == wire.STATUS:
@@ -384,11 +309,7 @@ class RequestHandler(ClientConnection):
             reason = f"the client uses version {body[3]} of the store's protocol, expected {wire.VERSION}"
             self.respond(id_, wire.REFUSED, reason.encode())
             return
-        shards = [
-            {"start": service.start.hex(), "group": service.replica.group, "leader": service.leader}
-            for service in self._server.shards.services
-        ]
-        hello = {**self._server.describe(), "shards": shards}
+        hello = {**self._server.describe(), "leader": self._server.service.leader}
         if not self._is_coordinator:
             self._challenge = self._challenge or self._server.env.secret(coordinator_auth.CHALLENGE_SIZE)
             hello["challenge"] = self._challenge.hex()
@@ -409,31 +330,20 @@ class RequestHandler(ClientConnection):
             _raise_too_short(body)
         staleness, revision, limit, flags = wire.LIST_HEAD.unpack_from(body)
         start, end = wire.unpack_range(body, wire.LIST_HEAD.size)
-        service = self._server.shards.of_key(start)
         hidden = not decides and validation.overlaps_decisions(start, end)
 
         def send_response() -> None:
-            if not revision or self._readable(id_, service, revision):
-                self._respond_list(id_, service, revision, limit, flags, start, end, hidden)
+            if not revision or self._readable(id_, revision):
+                self._respond_list(id_, revision, limit, flags, start, end, hidden)
 
-        self._read(id_, service, send_response, staleness)
+        self._read(id_, send_response, staleness)
 
     def _respond_list(
-        self,
-        id_: int,
-        service: KvService,
-        revision: int,
-        limit: int,
-        flags: int,
-        start: bytes,
-        end: bytes,
-        hidden: bool = False,
+        self, id_: int, revision: int, limit: int, flags: int, start: bytes, end: bytes, hidden: bool
     ) -> None:
         """Respond to LIST. ``hidden`` means that the range contains decision records, which are skipped."""
-        store = service.machine.store
+        store = self._server.service.machine.store
         stop = end
-        if service.end and (not end or service.end < end):
-            stop = service.end
         behind = commands.RESERVED_END
         if hidden and start >= commands.RESERVED:
             start = min(behind, stop) if stop else behind
@@ -441,10 +351,8 @@ class RequestHandler(ClientConnection):
             stop = commands.RESERVED
         found, following = store.range(start, stop, revision or store.revision, min(limit or LIST_ITEMS, LIST_ITEMS))
         if not following and stop != end:
-            # The listing continues in the next shard, or after the decision records.
-            following = behind if hidden and stop == commands.RESERVED else stop
-            if end and following >= end:
-                following = b""
+            # The listing continues after the decision records.
+            following = behind if not end or behind < end else b""
         pieces: list[bytes] = []
         size = count = 0
         for item in found:
@@ -456,80 +364,32 @@ class RequestHandler(ClientConnection):
             size += len(item.key) + len(item.value)
             count += 1
             pieces += items.pieces_of(item)
-        marks = count
-        tail = [wire.U16.pack(len(following)), following]
-        locks = service.machine.locks
-        if locks.intents:
-            intents = () if revision else locks.changing(start, stop)
-            marks |= wire.LIST_PREPARING
-            if intents:
-                marks |= wire.LIST_HAS_INTENTS
-                tail += [wire.U32.pack(len(intents)), *[results.pack_locker(intent) for intent in intents]]
-        self._respond_pieces(id_, wire.DONE, (wire.U64.pack(store.revision), wire.U32.pack(marks), *pieces, *tail))
+        head = wire.U64.pack(store.revision) + wire.U32.pack(count)
+        self._respond_pieces(id_, wire.DONE, (head, *pieces, wire.U16.pack(len(following)), following))
 
-    def _intents(self, id_: int, body: bytes) -> None:
-        if len(body) != 4:
-            _raise_too_short(body)
-        service = self._of_group(id_, wire.U32.unpack(body)[0])
-        if service is None:
-            return
-
+    def _intents(self, id_: int) -> None:
         def send_response() -> None:
-            found = service.machine.locks.intents.values()
+            found = self._server.service.machine.locks.intents.values()
             pieces = [wire.U32.pack(len(found)), *[results.pack_locker(intent) for intent in found]]
             self.respond(id_, wire.DONE, b"".join(pieces))
 
-        self._read(id_, service, send_response)
+        self._read(id_, send_response)
 
     def _outcome(self, id_: int, body: bytes) -> None:
-        if not 5 <= len(body) <= 4 + commands.ID_MAX:
+        if not 1 <= len(body) <= commands.ID_MAX:
             _raise_too_short(body)
-        service = self._of_group(id_, wire.U32.unpack_from(body)[0])
-        if service is None:
-            return
+        service = self._server.service
 
         def send_response() -> None:
-            self.respond(id_, wire.DONE, wire.OUTCOME_RESPONSE.pack(*service.machine.outcome(body[4:])))
+            self.respond(id_, wire.DONE, wire.OUTCOME_RESPONSE.pack(*service.machine.outcome(body)))
 
-        self._read(id_, service, send_response)
-
-    def _settle(self, id_: int, body: bytes) -> None:
-        if not 5 <= len(body) <= 4 + commands.ID_MAX:
-            _raise_too_short(body)
-        service = self._of_group(id_, wire.U32.unpack_from(body)[0])
-        if service is None:
-            return
-
-        def send_response() -> None:
-            intent = service.machine.locks.intents.get(body[4:])
-            if intent is None:
-                self._settled(id_, True)
-            else:
-                self._server.settle([(service, intent)], partial(self._settled, id_))
-
-        self._read(id_, service, send_response)
-
-    def _settled(self, id_: int, finished: object) -> None:
-        if isinstance(finished, bool):
-            self.respond(id_, wire.DONE, bytes((finished,)))
-        else:
-            self.respond(id_, wire.UNAVAILABLE)
-
-    def _of_group(self, id_: int, group: int) -> KvService | None:
-        """Return the shard of this group. If there is none, reject the request and return None."""
-        service = self._server.shards.of_group(group)
-        if service is None:
-            self.respond(id_, wire.REFUSED, f"there is no group {group}".encode())
-        return service
+        self._read(id_, send_response)
 
     def _watch(self, id_: int, body: bytes) -> None:
-        if len(body) < wire.WATCH_HEAD.size:
+        if len(body) < wire.U64.size:
             _raise_too_short(body)
-        group, after = wire.WATCH_HEAD.unpack_from(body)
-        start, end = wire.unpack_range(body, wire.WATCH_HEAD.size)
-        service = self._of_group(id_, group) if group else self._server.shards.of_key(start)
-        if service is None:
-            return
+        (after,) = wire.U64.unpack_from(body)
+        start, end = wire.unpack_range(body, wire.U64.size)
         if id_ in self._watches or len(self._watches) >= WATCHES_MAX:
             self.respond(
                 id_,
@@ -537,7 +397,7 @@ class RequestHandler(ClientConnection):
                 f"a connection has at most {WATCHES_MAX} watches, each with a distinct id".encode(),
             )
             return
-        store = service.machine.store
+        store = self._server.service.machine.store
         if after > store.revision:
             # This member lags behind the one from which the client got that revision.
             self.respond(id_, wire.UNAVAILABLE)
@@ -564,19 +424,17 @@ class RequestHandler(ClientConnection):
             self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
             return
         watch = Watch(start, end, after, deliver, ended, self._takes_events)
-        self._watches[id_] = (service, watch)
+        self._watches[id_] = watch
         self.respond(id_, wire.DONE, wire.U64.pack(store.revision))
-        service.watch(watch)
+        self._server.service.watch(watch)
 
     def _takes_events(self) -> bool:
         return self._connection is not None and not self._paused
 
     def _keep_alive(self, id_: int, body: bytes) -> None:
-        if len(body) < 4 or (len(body) - 4) % 8:
+        if len(body) % 8:
             _raise_too_short(body)
-        service = self._of_group(id_, wire.U32.unpack_from(body)[0])
-        if service is None:
-            return
+        service = self._server.service
 
         def kept(gone: list[int] | None) -> None:
             if gone is None:
@@ -585,20 +443,16 @@ class RequestHandler(ClientConnection):
                 self.respond(id_, wire.DONE, commands.numbers_body(gone))
 
         if service.leading:
-            service.keep_alive(commands.numbers_of(body[4:]), kept)
+            service.keep_alive(commands.numbers_of(body), kept)
         else:
             kept(None)
 
     def _turn(self, id_: int, body: bytes) -> None:
-        if len(body) < 4:
-            _raise_too_short(body)
-        keys = validation.check_keys(body[4:])
+        keys = validation.check_keys(body)
         if not 1 <= len(keys) <= commands.PARTS_MAX:
             raise RemoteProtocolError(f"a turn for {len(keys)} keys, expected 1 to {commands.PARTS_MAX}")
-        service = self._server.shards.of_keys(keys)
-        if service is None:
-            self.respond(id_, wire.REFUSED, b"the keys are in several shards")
-        elif not service.leading:
+        service = self._server.service
+        if not service.leading:
             self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
         elif id_ in self._turns or len(self._turns) >= IN_FLIGHT_MAX:
             self.respond(id_, wire.REFUSED, b"a connection's turns must have distinct ids, and their number is limited")
@@ -615,5 +469,5 @@ def _without_value(of: StoredItem) -> StoredItem:
     return StoredItem(of.key, b"", of.version, of.created, of.modified, of.lease, of.flags, of.lock_index, of.holder)
 
 
-def _raise_too_short(body: bytes) -> tuple[int, int]:
+def _raise_too_short(body: bytes) -> NoReturn:
     raise RemoteProtocolError(f"a request of {len(body)} bytes is too short for its kind")

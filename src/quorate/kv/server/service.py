@@ -1,4 +1,4 @@
-"""One shard on one member: its state machine and its waiting clients.
+"""The store on one member: its state machine and its waiting clients.
 
 It implements ``consensus.state_machine.StateMachine``.
 
@@ -59,31 +59,19 @@ class _Batch:
 
 
 class KvService:
-    """The service of one shard."""
+    """The store's service on one member."""
 
-    def __init__(
-        self,
-        env: Environment,
-        replica: LogReplica,
-        start: bytes,
-        end: bytes,
-        history: int,
-        flushed: Callable[[], None],
-    ) -> None:
+    def __init__(self, env: Environment, replica: LogReplica, history: int, flushed: Callable[[], None]) -> None:
         """Create the service.
 
         Args:
             env: The environment.
-            replica: The shard's replicated log.
-            start: The first key of the shard.
-            end: The exclusive end of the shard, or empty if it is unbounded.
+            replica: The replicated log.
             history: The number of revisions that compaction keeps, or 0 to keep all.
             flushed: Called when the responses of a batch are ready.
         """
         self.env = env
         self.replica = replica
-        self.start = start
-        self.end = end
         self.machine = KvStateMachine()
         self.expiry = ExpiryTracker(self.machine)
         self.watches = Watches()
@@ -274,7 +262,7 @@ class KvService:
             results = self.machine.apply_batch(self._commands_of(payload))
         except RemoteProtocolError as error:
             # Entries are validated when they arrive, so this one is from a journal in another format.
-            raise StorageError(f"entry {index} in the log of group {self.replica.group} has {error}") from None
+            raise StorageError(f"entry {index} in the log has {error}") from None
         store = self.machine.store
         if store is not previous:
             self._release(previous)

@@ -1,4 +1,4 @@
-"""The watches of one shard, and the revision that each has reached.
+"""The watches of the store, and the revision that each has reached.
 
 A watch gets every change of its range after a revision, once and in order: first the changes in the store's history,
 and then each new one as it is applied. If the client reads too slowly, its watch falls behind and later catches up from
@@ -60,7 +60,7 @@ class Watch:
 
 
 class Watches:
-    """The watches of a shard."""
+    """The watches of the store."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[Watch, None]] = {}

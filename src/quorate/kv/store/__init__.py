@@ -1,1 +1,1 @@
-"""The replicated state of one shard."""
+"""The replicated state of the store."""

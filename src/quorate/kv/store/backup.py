@@ -1,4 +1,4 @@
-"""Turns a shard's state from a backup into the initial state of a new cluster."""
+"""Turns the store's state from a backup into the initial state of a new cluster."""
 
 from typing import Final
 

@@ -1,12 +1,12 @@
-"""A shard's intents (the prepared parts of cross-shard transactions), their locks, and the outcomes of earlier ones.
+"""The store's intents (its prepared branches of transactions), their locks, and the outcomes of earlier ones.
 
 An intent is a commit whose conditions held when it was prepared. Until it is finished, it holds two kinds of locks:
 
 - Shared locks: no command may change the keys and ranges that it read.
 - Exclusive locks: no command may depend on the keys that it writes, because they may or may not change.
 
-A client that runs into a lock gets the intent's id and the key of its decision, and can finish the intent itself
-(``kv.protocol.intent_resolver``). So a crashed process cannot block it. Locks are part of the replicated state. The
+A client that runs into a lock gets the intent's id, and waits (``kv.protocol.lock_wait``).
+Locks are part of the replicated state. The
 method is two-phase locking with validation at prepare time (Bernstein, Hadzilacos and Goodman, "Concurrency Control and
 Recovery in Database Systems", 1987, chapters 4 and 7).
 
@@ -37,8 +37,8 @@ class Intent(Locker):
 
     __slots__ = ("body", "ranges", "shared", "writes")
 
-    def __init__(self, id_: bytes, decision: bytes, deadline_ms: int, body: bytes) -> None:
-        super().__init__(id_, decision, deadline_ms)
+    def __init__(self, id_: bytes, deadline_ms: int, body: bytes) -> None:
+        super().__init__(id_, deadline_ms)
         self.body = body
         conditions, self.writes, _ = commands.commit_of(body)
         written = {write.key for write in self.writes}
@@ -52,7 +52,7 @@ class Intent(Locker):
 
 
 class Locks:
-    """The lock table of a shard."""
+    """The lock table of the store."""
 
     def __init__(self) -> None:
         self.intents: dict[bytes, Intent] = {}

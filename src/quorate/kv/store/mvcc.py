@@ -1,4 +1,4 @@
-"""The multi-version store of a shard: every key's current item, and its items since the last compaction.
+"""The multi-version store of the store: every key's current item, and its items since the last compaction.
 
 An item is never modified, only replaced. The replaced item stays in the key's history until a compaction at or after
 the revision of its successor. Tombstones are kept in the same way. So a reader of an old revision needs no copy and
@@ -88,7 +88,7 @@ class KeyIndex:
 
 
 class MvccStore:
-    """The versioned keys of a shard. Ranges are half-open, and an empty end is unbounded.
+    """The versioned keys of the store. Ranges are half-open, and an empty end is unbounded.
 
     Attributes:
         revision: The revision of the last change.

@@ -1,4 +1,4 @@
-"""The snapshot format of a shard.
+"""The snapshot format of the store.
 
 A snapshot is a sequence of records, split into pieces of whole records. Each record is ``u8 kind`` and its fields::
 
@@ -9,7 +9,7 @@ A snapshot is a sequence of records, split into pieces of whole records. Each re
     5  lock delay  u16 length, key, u32 ms
     6  item        an item; items are ordered by key, and then oldest first
     7  end         u64 number of preceding records; the last record
-    8  intent      u16 length, u16 length, u64 deadline, u32 length, id, decision key, commit
+    8  intent      u16 length, u64 deadline, u32 length, id, commit
     9  outcome     u16 length, u8 kind, u64 revision, u64 until, id
     10 tidied      u16 length, u64 before, prefix; the outcomes that have been deleted
     11 row         u32 length, a row (``kv.protocol.rows``)
@@ -41,7 +41,7 @@ _SESSION = Struct(">BQQQ")
 _REPLY = Struct(">BQI")
 _DELAY = Struct(">BHI")
 _END = Struct(">BQ")
-_INTENT = Struct(">BHHQI")
+_INTENT = Struct(">BHQI")
 _OUTCOME = Struct(">BHBQQ")
 _TIDIED = Struct(">BHQ")
 _SIZED = Struct(">BI")
@@ -82,8 +82,8 @@ def _lease_record(lease: StoredLease) -> bytes:
 
 
 def _intent_record(intent: Intent) -> bytes:
-    head = _INTENT.pack(INTENT, len(intent.id), len(intent.decision), intent.deadline_ms, len(intent.body))
-    return b"".join((head, intent.id, intent.decision, intent.body))
+    head = _INTENT.pack(INTENT, len(intent.id), intent.deadline_ms, len(intent.body))
+    return b"".join((head, intent.id, intent.body))
 
 
 def _sized(kind: int, data: bytes) -> bytes:
@@ -202,11 +202,10 @@ class Restorer:
             machine.delays[self._take(piece, at, size)] = ms
             at += size
         elif kind == INTENT:
-            _, size, decision_size, deadline_ms, body_size = _INTENT.unpack_from(piece, at)
+            _, size, deadline_ms, body_size = _INTENT.unpack_from(piece, at)
             at += _INTENT.size
             id_, at = self._take(piece, at, size), at + size
-            decision, at = self._take(piece, at, decision_size), at + decision_size
-            machine.locks.add(Intent(id_, decision, deadline_ms, self._take(piece, at, body_size)))
+            machine.locks.add(Intent(id_, deadline_ms, self._take(piece, at, body_size)))
             at += body_size
         elif kind == OUTCOME:
             _, size, outcome, revision, until_ms = _OUTCOME.unpack_from(piece, at)

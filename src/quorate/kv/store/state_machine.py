@@ -1,4 +1,4 @@
-"""The state machine of one shard: items, leases, sessions, intents and rows.
+"""The state machine of the store: items, leases, sessions, intents and rows.
 
 The same commands in the same order must produce the same state, so this module has no clock. ``apply`` takes a batch
 and returns the encoded result of each command. Changes that depend on time are commands too: the expiry of a lease or a
@@ -147,7 +147,7 @@ def _ignore_timer(item: Timed, ms: int) -> None:
 
 
 class KvStateMachine:
-    """The replicated state of one shard."""
+    """The replicated state of the store."""
 
     def __init__(self) -> None:
         self.store = MvccStore()
@@ -156,7 +156,7 @@ class KvStateMachine:
         self.delays: dict[bytes, int] = {}
         """The keys whose lock ended with its lease, and the milliseconds for which no client can acquire it."""
         self.locks = Locks()
-        """The intents of cross-shard transactions, and their locks."""
+        """The intents of prepared transactions, and their locks."""
         self.outcomes = Outcomes()
         self.tables = Tables()
         self.staged: dict[int, Staging] = {}
@@ -358,12 +358,12 @@ class KvStateMachine:
         store.set(item)
         return pack_done_one(revision, item.version)
 
-    # ---- Cross-shard transactions
+    # ---- Two-phase commit
 
     def _prepare(self, body: bytes) -> bytes:
         """Store an intent, or commit in one phase. A repeated request gets the same result."""
         store, locks, outcomes = self.store, self.locks, self.outcomes
-        id_, decision, deadline_ms, at_once, commit = commands.prepare_of(body)
+        id_, deadline_ms, at_once, commit = commands.prepare_of(body)
         outcome = outcomes.of.get(id_)
         if outcome is not None and outcome.kind == commands.COMMITTED:
             return pack_done(store.revision, [outcome.kind, outcome.revision])
@@ -374,7 +374,7 @@ class KvStateMachine:
             if known.body != commit or at_once:
                 return pack_error(commands.OTHER_INTENT, store.revision)
             return pack_done(store.revision, [commands.PREPARED, 0])
-        intent = Intent(id_, decision, deadline_ms, commit)
+        intent = Intent(id_, deadline_ms, commit)
         # Every prepared intent will need room for an outcome.
         if len(outcomes.of) + len(locks.intents) >= intents.OUTCOMES_MAX or not locks.fits(intent):
             return pack_error(commands.FULL, store.revision)
@@ -694,7 +694,7 @@ class KvStateMachine:
             hashed.update(repr((state, sorted(lease.keys), sorted(lease.locks))).encode())
         hashed.update(repr(sorted(self.delays.items())).encode())
         for name, intent in sorted(self.locks.intents.items()):
-            hashed.update(repr((name, intent.decision, intent.deadline_ms, intent.body)).encode())
+            hashed.update(repr((name, intent.deadline_ms, intent.body)).encode())
         for name, outcome in sorted(self.outcomes.of.items()):
             hashed.update(repr((name, outcome.kind, outcome.revision, outcome.until_ms)).encode())
         hashed.update(repr(sorted(self.outcomes.tidied.items())).encode())

@@ -1,4 +1,4 @@
-"""The rows of a shard (``kv.protocol.rows``), and the revision at which each table last changed."""
+"""The rows of the store (``kv.protocol.rows``), and the revision at which each table last changed."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.cluster.admin_client import AdminClient, UnixHttpConnection, sockets
+from quorate.cluster.admin_client import UnixHttpConnection, sockets
 from quorate.common.disk import Done, Operation
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos import snapshots
@@ -172,20 +172,13 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
 
 
 def _kv(source: str, folder: str) -> str:
-    members = sockets(source)
-    groups = AdminClient(members, _TIMEOUT / SECOND).groups()
-    size = 0
-    for group in groups:
-        errors = []
-        for path in members:
-            try:
-                size += _group(_Member(path), group, folder)
-                break
-            except (OSError, http.client.HTTPException, QuorateError) as error:
-                errors.append(f"{path}: {error}")
-        else:
-            raise QuorateError(f"group {group}: {'; '.join(errors)}")
-    return f"{len(groups)} groups, {size} bytes"
+    errors = []
+    for path in sockets(source):
+        try:
+            return f"{_download(_Member(path), folder)} bytes"
+        except (OSError, http.client.HTTPException, QuorateError) as error:
+            errors.append(f"{path}: {error}")
+    raise QuorateError(f"no member provides a snapshot: {'; '.join(errors)}")
 
 
 class _Member:
@@ -205,15 +198,14 @@ class _Member:
         self._connection.close()
 
 
-def _group(member: _Member, group: int, folder: str) -> int:
-    """Download the group's snapshot into ``folder``, verify it, and return its size."""
-    unfinished = os.path.join(folder, f"{group}.unfinished")
-    path = f"groups/{group}/{SNAPSHOT}"
+def _download(member: _Member, folder: str) -> int:
+    """Download the member's snapshot into ``folder``, verify it, and return its size."""
+    unfinished = os.path.join(folder, "unfinished")
     try:
-        index = json.loads(member.request("PUT", path))["index"]
+        index = json.loads(member.request("PUT", SNAPSHOT))["index"]
         with open(unfinished, "wb") as file:
             while True:
-                chunk = member.request("GET", f"{path}?index={index}&offset={file.tell()}")
+                chunk = member.request("GET", f"{SNAPSHOT}?index={index}&offset={file.tell()}")
                 found, size, offset = CHUNK.unpack_from(chunk)
                 if not found:
                     raise QuorateError("it has no snapshot")
@@ -231,13 +223,13 @@ def _group(member: _Member, group: int, folder: str) -> int:
             syscalls.fsync(file.fileno())
     finally:
         member.close()
-    target = os.path.join(folder, snapshots.path_of(group, index))
+    target = os.path.join(folder, snapshots.path_of(1, index))
     os.makedirs(os.path.dirname(target))
     os.rename(unfinished, target)
     for above in (os.path.dirname(target), os.path.dirname(os.path.dirname(target)), folder):
         sync(above)
     with opened(folder) as disk:
-        for _ in snapshots.Reader(disk, snapshots.path_of(group, index), group, f"{folder}/").feed(_Checked()):
+        for _ in snapshots.Reader(disk, snapshots.path_of(1, index), 1, f"{folder}/").feed(_Checked()):
             """Reading verifies the checksums."""
     return int(size)
 

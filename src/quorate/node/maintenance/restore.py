@@ -153,73 +153,45 @@ def _kv(file: str, backup: str, times: int) -> str:
         raise UsageError(f"{file}: there is no table kv, so there is no store to restore")
     _require_empty(config.data_dir)
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
-    found: list[tuple[int, TermHistory, KvStateMachine]] = []
     with opened(backup) as disk:
-        groups = [str(number) for number in range(1, len(config.shards) + 1)]
-        there = disk.list("groups")
-        if sorted(there) != sorted(groups):
-            raise UsageError(
-                f"{backup}/groups has {', '.join(there) or 'nothing'}, expected a backup with a folder for each of "
-                f"kv.shards in {file}: {', '.join(groups)}"
-            )
         # A copy of a member's directory has the entries after the snapshot in its journal.
         durable = watermark.read(disk, 0, f"{backup}/")
         has_journal = durable or disk.list(journal.FOLDER)
         logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
-        for number in range(1, len(config.shards) + 1):
-            restorer = Restorer()
-            history, _, commands = offline.read(
-                disk, number, logs.get(number, journal.GroupLog()), restorer, f"{backup}/"
-            )
-            if not history.end and not snapshots.indices(disk, number):
-                raise UsageError(f"{backup}/{snapshots.folder_of(number)} has no snapshot and no log, expected one")
-            machine = restorer.machine
-            for command in commands:
-                machine.apply(command)
-            _check_key_range(machine, config, number)
-            for _ in range(times):
-                renew(machine)
-            found.append((number, _new_history(history, times, config), machine))
+        restorer = Restorer()
+        history, _, commands = offline.read(disk, 1, logs.get(1, journal.GroupLog()), restorer, f"{backup}/")
+        if not history.end and not snapshots.indices(disk, 1):
+            raise UsageError(f"{backup}/{snapshots.folder_of(1)} has no snapshot and no log, expected one")
+    machine = restorer.machine
+    for command in commands:
+        machine.apply(command)
+    for _ in range(times):
+        renew(machine)
     with _atomic_folder(config.data_dir, "groups") as folder:
-        asyncio.run(_write(folder, config, found))
-    keys = sum(len(machine.store.current) for _, _, machine in found)
-    return (
-        f"{config.data_dir}: {keys} keys; revisions continue after "
-        f"{max(machine.store.revision for _, _, machine in found)}"
-    )
+        asyncio.run(_write(folder, config, _new_history(history, times, config), machine))
+    return f"{config.data_dir}: {len(machine.store.current)} keys; revisions continue after {machine.store.revision}"
 
 
 def _new_history(old: TermHistory, times: int, config: KvConfig) -> TermHistory:
-    """Return the history of a restored shard. Its origin is new, and the same on all members that restore ``old``."""
+    """Return the history of a restored store. Its origin is new, and the same on all members that restore ``old``."""
     origin = int.from_bytes(blake2b(old.pack() + bytes([times]), digest_size=8).digest())
     term = Term(1, origin, 0, 0, tuple(member.sid for member in config.members))
     return TermHistory(up_to((term,), old.end), old.end)
 
 
-def _check_key_range(machine: KvStateMachine, config: KvConfig, number: int) -> None:
-    """Raise UsageError if the shard has a key outside its configured range."""
-    start, end = config.shards[number - 1], (*config.shards, b"")[number]
-    for key in machine.store.current:
-        if key < start or (end and key >= end):
-            raise UsageError(
-                f"the backup has the key {key!r} in shard {number}, but kv.shards in {config.file} puts it elsewhere"
-            )
-
-
-async def _write(folder: str, config: KvConfig, found: list[tuple[int, TermHistory, KvStateMachine]]) -> None:
+async def _write(folder: str, config: KvConfig, history: TermHistory, machine: KvStateMachine) -> None:
     loop = asyncio.get_running_loop()
     environment, disk = AsyncioEnvironment(loop), FileDisk(folder, loop)
     try:
-        for number, (terms, index), machine in found:
-            disk.make_folder(snapshots.folder_of(number))
-            ended: asyncio.Future[StorageError | None] = loop.create_future()
-            pieces = snapshot(machine)
-            snapshots.Writer(
-                environment, disk, number, index, config.members, pieces, tuple, ended.set_result, terms=terms
-            )
-            error = await ended
-            if error is not None:
-                raise error
+        disk.make_folder(snapshots.folder_of(1))
+        ended: asyncio.Future[StorageError | None] = loop.create_future()
+        terms, index = history
+        snapshots.Writer(
+            environment, disk, 1, index, config.members, snapshot(machine), tuple, ended.set_result, terms=terms
+        )
+        error = await ended
+        if error is not None:
+            raise error
     finally:
         disk.close()
         environment.close()

@@ -12,7 +12,6 @@ store's log. Paths are relative to the file::
     [kv]
     cluster = "orders"              # members of a cluster with another name are rejected
     cluster_key = "cluster.key"     # authenticates members to each other (``quorate member key``)
-    shards = ["", "m"]              # the first key of each range; each range has its own Paxos group
     join = false                    # true for a member that will be added to a running cluster
     override_addresses = false      # true if the addresses in [[kv.members]] replace the stored ones
 
@@ -76,11 +75,9 @@ from quorate.consul.kv.settings import load as load_consul
 from quorate.errors import ConfigError
 from quorate.eureka.settings import EurekaSettings
 from quorate.eureka.settings import load as load_eureka
-from quorate.kv.protocol.commands import RESERVED
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 
 CLIENT_CERTIFICATES: Final = ("none", "optional", "required")
-SHARDS_MAX: Final = 64
 OFF: Final = "off"
 CURATOR_PATH: Final = "/services"
 
@@ -105,7 +102,6 @@ class KvConfig(NamedTuple):
     cluster: str = "quorate"
     cluster_key: str = ""
     """The path of the key file, or empty if the cluster has no key."""
-    shards: tuple[bytes, ...] = (b"",)
     join: bool = False
     override_addresses: bool = False
     accept_quorum: int = 0
@@ -233,7 +229,6 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter
         raise ConfigError(f"kv.members: two members have the same id (ids: {sids})", table.file)
     if sid not in sids:
         raise ConfigError(f"node.id: {sid} is not listed in kv.members ({sids})", table.file)
-    shards = _shards(table)
     default = KvConfig(table.file, sid, data_dir, members)
     accept_quorum = table.number("accept_quorum", 0, len(sids), 0)
     election = table.number("election_timeout_ms", 10, 600_000, default.election_timeout_ms)
@@ -253,7 +248,6 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter
         members,
         cluster=table.text("cluster", default.cluster),
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
-        shards=shards,
         join=table.boolean("join", False),
         override_addresses=table.boolean("override_addresses", False),
         accept_quorum=accept_quorum,
@@ -284,25 +278,6 @@ def _listen(table: Table) -> dict[str, str]:
     addresses = {name: table.address(name) for name in ADDRESS_NAMES if table.has(name)}
     table.reject_unknown_keys()
     return addresses
-
-
-def _shards(table: Table) -> tuple[bytes, ...]:
-    shards = tuple(text.encode() for text in table.texts("shards", [""]))
-    if not 1 <= len(shards) <= SHARDS_MAX or shards[0] != b"" or list(shards) != sorted(set(shards)):
-        raise ConfigError(
-            f"kv.shards: expected 1 to {SHARDS_MAX} keys in ascending order, the first of them empty, "
-            f"found {[shard.decode() for shard in shards]}",
-            table.file,
-        )
-    for shard in shards:
-        if shard.startswith(RESERVED) and shard != RESERVED:
-            # A decision, the horizon that it is compared with, and its amendments must be written in one commit.
-            raise ConfigError(
-                f"kv.shards: {shard.decode()!r} would split the decisions of transactions, "
-                f"which begin with {RESERVED.decode()!r}",
-                table.file,
-            )
-    return shards
 
 
 def _registry(table: Table, kv: KvConfig, page: Mapping[str, Sequence[tuple[str, int]]]) -> RegistryConfig:

@@ -1,4 +1,4 @@
-"""A member of the key-value store as a process: its disks, its Paxos groups, and its peer, client and HTTP ports."""
+"""A member of the key-value store as a process: its disks, its Paxos group, and its peer, client and HTTP ports."""
 
 import logging
 import os
@@ -94,7 +94,6 @@ class StorePart:
         self._report_role = report_role
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
         self.kv_server = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
-        self.forwarder = Forwarder(members_env, self._client_addresses, self._keys)
         self.host: Host | None = None
         self.registry: RegistryPart | None = None
         self._describe_member = describe_member
@@ -119,9 +118,10 @@ class StorePart:
             self._fail,
             self._role_changed,
         )
-        self.kv_server.serve([self._service_of(group) for group in self.host.groups])
+        service = self.kv_server.service
+        self.forwarder = Forwarder(self._members_env, service, self._client_addresses, self._keys)
         self.host.start()
-        env.advanced += [self._service_of(group).age for group in self.host.groups]
+        env.advanced.append(service.age)
         self.administration = AdminApi(self.host)
         self._metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
         store = KvBackend(env, self.kv_server, self.forwarder, f"node-{config.sid}", config.datacenter)
@@ -150,23 +150,15 @@ class StorePart:
         return dict(filter(None, map(self._describe_member, linked)))
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
-        shards = self._config.shards
-        number = replica.group - 1
-        end = shards[number + 1] if number + 1 < len(shards) else b""
-        return KvService(env, replica, shards[number], end, self._config.history, self.kv_server.flush)
-
-    def _service_of(self, group: int) -> KvService:
-        assert self.host is not None
-        service = self.host.groups[group].service
-        assert isinstance(service, KvService)
+        service = self.kv_server.service = KvService(env, replica, self._config.history, self.kv_server.flush)
         return service
 
     def _role_changed(self) -> None:
-        """Report the role. The member is serving while every group has a leader."""
+        """Report the role. The member is serving while there is a leader."""
         assert self.host is not None
-        groups = self.host.groups.values()
-        if all(group.leader for group in groups):
-            self._report_role("leader" if any(group.leading for group in groups) else "follower")
+        group = self.host.groups[1]
+        if group.leader:
+            self._report_role("leader" if group.leading else "follower")
         else:
             self._report_role(ELECTING)
 
@@ -183,7 +175,7 @@ class StorePart:
         return {
             "id": self._config.sid,
             "members": [{"id": member.sid, **member.addresses} for member in members],
-            "ballots": [group.peer.acceptor.promised for group in self.host.groups.values()],
+            "ballot": self.host.groups[1].peer.acceptor.promised,
         }
 
     def _client_addresses(self) -> dict[int, str]:
@@ -199,8 +191,7 @@ class StorePart:
             self.host.stop()
             self.kv_server.close()
             self.forwarder.close()
-            for group in self.host.groups:
-                self._service_of(group).stop()
+            self.kv_server.service.stop()
         for disk in self._disks:
             disk.close()
         if self.registry is not None:
@@ -287,14 +278,12 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         members,
         config.address("peer"),
         cluster=config.cluster,
-        groups=range(1, len(config.shards) + 1),
         accept_quorum=config.accept_quorum,
         heartbeat=config.heartbeat_ms * MILLISECOND,
         election_timeout=config.election_timeout_ms * MILLISECOND,
         lease=config.lease_ms * MILLISECOND,
         clock_error=config.clock_error_ppm,
-        # With several shards, random timeouts spread the leaders over the members.
-        eager_first=len(config.shards) == 1,
+        eager_first=True,
         limits=Limits(snapshot_bytes=config.snapshot_mib << 20),
         segment=config.journal_segment_mib << 20,
         preallocate=config.journal_segment_mib << 18,

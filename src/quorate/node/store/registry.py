@@ -57,7 +57,7 @@ class RegistryPart:
     ) -> None:
         registry = self.registry = Registry(
             env,
-            store.first,
+            store.service,
             store.forwarder,
             config.member,
             reachable,

@@ -1,4 +1,4 @@
-"""One member's copy of the registry: it follows the rows of the store's first shard, and commits transactions.
+"""One member's copy of the registry: it follows the rows of the store, and commits transactions.
 
 A transaction that writes is checked by the state machine. One that writes nothing, or is rejected, may have seen an
 outdated copy, so it is planned again behind a read barrier. No result comes from a copy that may be outdated.
@@ -243,7 +243,7 @@ class _Commit:
         elif command:
             if self._has_turn(operations):
                 self._sent = replica.env.now()
-                replica.forwarder.submit(service, command, self._responded)
+                replica.forwarder.submit(command, self._responded)
         elif self._current:
             self._done(error)
         else:

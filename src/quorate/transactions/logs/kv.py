@@ -1,7 +1,7 @@
 """The decision log in Quorate's key-value store, with one key for each decision (see ``kv.protocol.decisions``).
 
 A decision is one conditional commit: no record may exist, and the horizon must be the one that the deadline was
-compared with. The transaction's own writes to the decision's shard may be attached to that commit. Then the store's
+compared with. The transaction's own writes to the store may be attached to that commit. Then the store's
 vote, its writes and the decision are one entry of one log.
 """
 

@@ -10,11 +10,10 @@ from enum import Enum
 from typing import Any
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol.decisions import RECORD_VERSION
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Branch
 
-VERSION = RECORD_VERSION
+VERSION = 1
 _JSON = json.JSONEncoder(separators=(",", ":"))
 
 

@@ -19,9 +19,7 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.responses import headers, respond_later
 from quorate.consul.http.router import Endpoint
-from quorate.consul.http.unsupported import not_implemented
-from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.intent_resolver import Callback, locked, result_of
+from quorate.consul.kv.backend import Callback, KvBackend, locked, result_of
 from quorate.consul.rpc.membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
 from quorate.consul.rpc.protocol import AGENT
 from quorate.kv.protocol import commands, wire
@@ -56,14 +54,12 @@ class SnapshotEndpoint:
 
     def __init__(self, store: KvBackend, catalog: CatalogBackend) -> None:
         self._store = store
-        self._shard = store.first
+        self._service = store.service
         self._catalog = catalog
         self._restoring = False
         self.endpoints = {SNAPSHOT_PATH: Endpoint("GET,PUT", self._handle, SNAPSHOT_MAX, management=True, barrier=True)}
 
     def _handle(self, request: Request, rest: str) -> Pending:
-        if len(self._store.server.shards.services) > 1:
-            raise not_implemented(request.path, "the store has several shards; use `quorate backup`")
         if not self._catalog.registry.loaded:
             raise HttpError(500, NO_LEADER)
         if request.method == "GET":
@@ -102,12 +98,12 @@ class SnapshotEndpoint:
             else:
                 callback(result_of(wire.UNKNOWN if unknown and status != wire.DONE else status, body))
 
-        self._store.forwarder.submit(self._shard, command, responded)
+        self._store.forwarder.submit(command, responded)
 
     # ---- saving
 
     def _save(self) -> _Steps[Response]:
-        machine = self._shard.machine
+        machine = self._service.machine
         revision, items, rows = machine.store.revision, list(machine.store.current.values()), machine.tables.rows.copy()
         sessions = [one for one in machine.leases.values() if lease_row(one.id) in rows]
 
@@ -123,7 +119,7 @@ class SnapshotEndpoint:
             yield from (STAGED_ROW + pack_row(*one) for one in rows.items() if table_of(one[0]) not in _NOT_SAVED)
 
         file = yield from archive.write(revision, records, self._store.env.wall_ms())
-        return Response(200, file, "application/x-gzip", headers(revision, self._shard.leaderless_ms))
+        return Response(200, file, "application/x-gzip", headers(revision, self._service.leaderless_ms))
 
     # ---- restoring
 
@@ -154,11 +150,11 @@ class SnapshotEndpoint:
             self._restoring = False
             if next(numbers) > 1:
                 close = commands.numbers_body([session])
-                self._store.command(self._shard, commands.CLOSE_SESSIONS, close, lambda result: None)
+                self._store.command(commands.CLOSE_SESSIONS, close, lambda result: None)
 
     def _replace(self, reader: archive.Reader, session: int, run: Callable[[int, bytes], _Steps[None]]) -> _Steps[None]:
         # The cluster that saved the snapshot may have issued many fencing tokens since, and this one goes on meanwhile.
-        revision = max(reader.revision + SKIPPED, self._shard.machine.store.revision + _REVISIONS_MEANWHILE)
+        revision = max(reader.revision + SKIPPED, self._service.machine.store.revision + _REVISIONS_MEANWHILE)
         failed_checks: list[bytes] = []
         records = chain(self._adapted(reader.records(), failed_checks), self._kept())
         yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL // MILLISECOND, session))
@@ -174,7 +170,7 @@ class SnapshotEndpoint:
         for record in records:
             if record.startswith(STAGED_ITEM):
                 item, _ = unpack_item(record, 1)
-                current = self._shard.machine.store.current.get(item.key)
+                current = self._service.machine.store.current.get(item.key)
                 if current is not None and current.lock_index > item.lock_index:
                     item.lock_index = current.lock_index
                     yield STAGED_ITEM + pack_item(item)
@@ -205,7 +201,7 @@ class SnapshotEndpoint:
     def _restored_node(self, row: bytes, saved: Node, data: bytes) -> bytes:
         if self._live(row) is not None:
             # The saved node may be another host's, whose name would lock the agent out until that node expires.
-            return self._shard.machine.tables.rows[row].data
+            return self._service.machine.tables.rows[row].data
         current, member = self._catalog.catalog.nodes().get(saved.name), member_of(saved)
         if member is not None and member.server and member != member_of(current):
             # Agents must not fail over to the servers of the cluster that saved the snapshot.
@@ -219,6 +215,6 @@ class SnapshotEndpoint:
         prefixes = tuple(table + b" " for table in _NOT_SAVED)
         yield from [
             STAGED_ROW + pack_row(name, row)
-            for name, row in self._shard.machine.tables.rows.items()
+            for name, row in self._service.machine.tables.rows.items()
             if name in live or name.startswith(prefixes) or not live.isdisjoint(row.parents)
         ]

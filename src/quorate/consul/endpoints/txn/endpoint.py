@@ -13,12 +13,10 @@ from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode, of_kind
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import after_barrier
-from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.intent_resolver import Callback, locked
+from quorate.consul.kv.backend import Callback, KvBackend, locked
 from quorate.consul.kv.settings import SIZE_DEFAULT
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.results import Result
-from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction
 
@@ -56,7 +54,7 @@ class TxnEndpoint:
             # The catalog is read in the same turn as the keys.
             return kv_txn.run(store, authorizer, keys, with_catalog) if keys else with_catalog([], [])
 
-        return run() if request.barrier else after_barrier(store.first.barrier.wait, run)
+        return run() if request.barrier else after_barrier(store.service.barrier.wait, run)
 
     def _parse(self, body: bytes) -> tuple[list[kv_txn.KeyOperation], list[catalog_txn.CatalogOperation]]:
         operations = decode(body, kv_txn.PARSE_FAILED, list)
@@ -98,13 +96,9 @@ class _Write:
     def run(self, store: KvBackend, keys: list[kv_txn.KeyOperation]) -> Response | Pending:
         if keys:
             return kv_txn.run(store, self._authorizer, keys, self._respond, self._commit)
-        return respond_later(partial(self._commit, store.first, b""), lambda _: self._respond([], []))
+        return respond_later(partial(self._commit, b""), lambda _: self._respond([], []))
 
-    def _commit(self, shard: KvService, sequence: bytes, callback: Callback[Result]) -> None:
-        if shard is not self._backend.registry.service:
-            raise HttpError(
-                400, "the keys are not in the first shard, which has the catalog: expected two transactions"
-            )
+    def _commit(self, sequence: bytes, callback: Callback[Result]) -> None:
         attempt: Transaction
 
         def plan(transaction: Transaction) -> None:

@@ -16,15 +16,13 @@ from quorate.consul.acl.resolver import DENIED, Authorizer
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 from quorate.consul.http.responses import respond_later
-from quorate.consul.kv.backend import KvBackend, check_command
-from quorate.consul.kv.intent_resolver import Callback
+from quorate.consul.kv.backend import Callback, KvBackend, check_command
 from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_json, key_name, lease_of, session_id
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Read, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import KeyConflict, Result
-from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.net.http.message import Pending, Response
 
@@ -54,8 +52,8 @@ class KeyOperation(NamedTuple):
         return self.verb not in VERBS - READS
 
 
-Execute = Callable[[KvService, bytes, Callback[Result]], None]
-"""Runs the body of a SEQUENCE in a shard."""
+Execute = Callable[[bytes, Callback[Result]], None]
+"""Runs the body of a SEQUENCE."""
 
 
 def run(
@@ -82,9 +80,8 @@ def run(
     if missing or forbidden:
         return respond([], missing or forbidden)
     body = commands.sequence_body([operation.body for operation in operations])
-    service = backend.server.shards.of_keys(*check_command(commands.SEQUENCE, body))
-    if service is None:
-        raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
+    check_command(commands.SEQUENCE, body)
+    service = backend.service
 
     def finished(result: Result) -> Response:
         if result.status == commands.TOO_LARGE:
@@ -94,10 +91,10 @@ def run(
         return respond(_results(operations, result, service.machine, authorizer), [])
 
     if execute is not None:
-        return respond_later(partial(execute, service, body), finished)
+        return respond_later(partial(execute, body), finished)
     if all(operation.reads_only for operation in operations):
-        return respond_later(partial(backend.read_sequence, service, body), finished)
-    return respond_later(partial(backend.command, service, commands.SEQUENCE, body), finished)
+        return respond_later(partial(backend.read_sequence, body), finished)
+    return respond_later(partial(backend.command, commands.SEQUENCE, body), finished)
 
 
 def _allowed(operation: KeyOperation, authorizer: Authorizer) -> bool:

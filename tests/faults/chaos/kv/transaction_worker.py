@@ -1,9 +1,9 @@
 """A worker that appends to lists and reads them until its standard input ends.
 
-It uses cross-shard transactions, single-shard transactions and plain range reads. It writes one line to a file for each
+It uses two-phase commit, with the store as two participants, and ``transact``. It writes one line to a file for each
 invocation and each completion, with the machine's monotonic time::
 
-    python -m tests.faults.chaos.kv.shard_worker TASK
+    python -m tests.faults.chaos.kv.transaction_worker TASK
 
 ``TASK`` is JSON: ``{"store": "127.0.0.1:7002,…", "name": "w1", "seed": 7, "file": "…", "tasks": 3}``.
 """
@@ -14,16 +14,17 @@ import random
 import sys
 import threading
 import time
+from collections.abc import Sequence
 from typing import Any, TextIO
 
 from quorate.kv.client.aio import Client
 from quorate.kv.client.errors import DeadlineExceededError, KvError, OutcomeUnknownError
-from quorate.kv.client.transaction import AsyncTransaction as OneShard
-from quorate.transactions import AbortedError, Coordinator, InDoubtError, NotYetAppliedError
+from quorate.kv.client.transaction import AsyncTransaction
+from quorate.transactions import AbortedError, Coordinator, InDoubtError, Kv, NotYetAppliedError
 
-SHARDS = ("a", "n", "quorate", "z")
-"""The key prefix of each shard. The third shard holds the decisions."""
-KEYS = [f"{shard}/{number}" for shard in SHARDS for number in range(2)]
+PARTICIPANTS = ("a", "n")
+"""The names of the participants, which are also the prefixes of their keys. Other keys commit with the decision."""
+KEYS = [f"{prefix}/{number}" for prefix in (*PARTICIPANTS, "z") for number in range(2)]
 TIMEOUT = 1.5
 PACE = 0.01
 Steps = list[list[Any]]
@@ -49,22 +50,28 @@ class Lists:
         return json.dumps(self.of[key]).encode()
 
 
-async def over_shards(coordinator: Coordinator, steps: Steps) -> Steps:
+def participants(store: str | Sequence[str]) -> list[Kv]:
+    return [Kv(name, store) for name in PARTICIPANTS]
+
+
+async def in_two_phases(coordinator: Coordinator, steps: Steps) -> Steps:
     lists = Lists()
     try:
         async with coordinator.transaction(acknowledge=random.choice(("decided", "applied"))) as tx:
             for kind, key, element in steps:
-                lists.read(key, await tx.kv.get(key))
+                prefix = key.partition("/")[0]
+                keys = await tx.enlist(prefix) if prefix in PARTICIPANTS else tx.kv
+                lists.read(key, await keys.get(key))
                 written = lists.step(kind, key, element)
                 if written is not None:
-                    tx.kv.put(key, written)
+                    keys.put(key, written)
     except NotYetAppliedError:
         """The transaction is committed nevertheless."""
     return lists.seen
 
 
-async def in_one_shard(client: Client, steps: Steps) -> Steps:
-    async def function(tx: OneShard) -> Steps:
+async def in_one_commit(client: Client, steps: Steps) -> Steps:
+    async def function(tx: AsyncTransaction) -> Steps:
         lists = Lists()
         for kind, key, element in steps:
             if key not in lists.of:
@@ -73,16 +80,11 @@ async def in_one_shard(client: Client, steps: Steps) -> Steps:
             written = lists.step(kind, key, element)
             if written is not None:
                 await tx.put(key, written)
+        # A write makes the commit wait for the intents on the keys read, which a read ignores.
+        await tx.put("written", b"")
         return lists.seen
 
     return await client.transact(function, timeout=TIMEOUT)
-
-
-async def lists_of(client: Client, steps: Steps) -> Steps:
-    """Read all keys of a shard in one request."""
-    prefix = steps[0][1].partition("/")[0] + "/"
-    found = {item.key: json.loads(item.value) for item in await client.list(prefix, timeout=TIMEOUT)}
-    return [[kind, key, found.get(key, [])] for kind, key, _ in steps]
 
 
 async def work(
@@ -92,26 +94,19 @@ async def work(
     stream = random.Random(f"{task['seed']} {number}")
     count = 0
     while not ended.is_set():
-        way = stream.choice(("over", "over", "over", "one", "list"))
-        shard = stream.choice(SHARDS)
-        mine = [key for key in KEYS if key.startswith(f"{shard}/")]
-        steps: Steps = [["r", key, None] for key in mine]
-        if way != "list":
-            steps = []
-            reads_only = stream.random() < 0.3
-            for _ in range(stream.randint(1, 4)):
-                count += 1
-                key = stream.choice(KEYS if way == "over" else mine)
-                reads = reads_only or stream.random() < 0.5
-                steps.append(["r", key, None] if reads else ["append", key, f"{name}.{count}"])
+        steps: Steps = []
+        reads_only = stream.random() < 0.3
+        for _ in range(stream.randint(1, 4)):
+            count += 1
+            key = stream.choice(KEYS)
+            reads = reads_only or stream.random() < 0.5
+            steps.append(["r", key, None] if reads else ["append", key, f"{name}.{count}"])
         _record(file, "invoke", name, steps)
         try:
-            if way == "over":
-                seen = await over_shards(coordinator, steps)
-            elif way == "one":
-                seen = await in_one_shard(client, steps)
+            if stream.random() < 0.7:
+                seen = await in_two_phases(coordinator, steps)
             else:
-                seen = await lists_of(client, steps)
+                seen = await in_one_commit(client, steps)
             _record(file, "ok", name, seen)
         except AbortedError:
             _record(file, "fail", name, None)
@@ -139,7 +134,9 @@ async def main(task: dict[str, Any], file: TextIO) -> None:
 
     threading.Thread(target=wait, daemon=True).start()
     async with (
-        Coordinator(task["store"], space="chaos", timeout=TIMEOUT, sweep_every=1.0) as coordinator,
+        Coordinator(
+            task["store"], participants(task["store"]), space="chaos", timeout=TIMEOUT, sweep_every=1.0
+        ) as coordinator,
         Client(task["store"]) as client,
     ):
         await asyncio.gather(*[work(task, number, coordinator, client, file, ended) for number in range(task["tasks"])])

@@ -1,9 +1,9 @@
-"""Cross-shard transactions with full members and coordinators under faults. See ``support.simulation_seeds``."""
+"""Two-phase commit in the store, with full members and coordinators under faults. See ``support.simulation_seeds``."""
 
 import pytest
 from tests.support.simulation_seeds import passed
 
-from lab.simulation.shards.run import SIMULATION
+from lab.simulation.intents.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
@@ -13,8 +13,6 @@ FIXED = (*range(1, 25), 35)
 PROBES = (
     "prepared",
     "committed at once",
-    "a reader meets an intent",
-    "a reader finishes an intent",
     "a writer meets an intent",
     "a writer waits in vain",
     "recovery aborted",
@@ -29,7 +27,7 @@ PROBES = (
 
 
 def test_fixed_seeds_pass_and_reach_all_probes() -> None:
-    totals = passed("shards", FIXED)
+    totals = passed("intents", FIXED)
     assert totals.seeds == len(FIXED)
     assert [name for name in PROBES if name not in totals.probes] == []
     assert any(name.startswith("dies after prepare") for name in totals.probes)

@@ -1,6 +1,7 @@
 """The list-append workload. Processes append to lists and read them, and run recovery sweeps.
 
-They use cross-shard transactions with the production commit flow, single-shard commits, and plain reads.
+They use transactions with the production commit flow, and plain commits. One store has the decision log, and is
+also two participants, each with its own keys. So a transaction has up to two intents, and writes in its decision.
 """
 
 import json
@@ -9,8 +10,8 @@ from typing import Any, cast
 from lab.checkers.history import History, Operation
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.scheduler import RandomStream
+from lab.simulation.intents.client import SimKv
 from lab.simulation.paxos.world import World
-from lab.simulation.shards.client import SimKv
 from lab.simulation.transactions.executor import VirtualExecutor
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
@@ -20,7 +21,7 @@ from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.participants.kv import STORE, Kv
+from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, apply, commit
 from quorate.transactions.protocol.flow import Done, Failed, Flow, invoke, sleep
 from quorate.transactions.protocol.participant import Branch
@@ -30,11 +31,15 @@ from quorate.transactions.write_set import WriteSet
 SPACE = "sim"
 EPOCH = 1_700_000_000.0
 """The Unix time at the start of a run, in seconds."""
+PARTICIPANTS = ("a", "b")
+"""The names of the participants, which are also the prefixes of their keys."""
+_ATTACHED = "r"
+"""The prefix of the keys that commit with the decision, as those of ``tx.kv`` do."""
 _STEPS_MAX = 4
 Steps = list[list[Any]]
 
 
-class ShardProcess:
+class ApplicationProcess:
     """An application process that coordinates its own transactions."""
 
     def __init__(self, world: World, history: History, number: int) -> None:
@@ -47,7 +52,7 @@ class ShardProcess:
         self.executor = VirtualExecutor(world.scheduler, self._clock, self._at_point)
         self.kv = SimKv(world, self.stream, self.name, lambda: self.executor.alive)
         self.log = KvLog(cast(Any, self.kv), SPACE)
-        self.store = Kv(STORE, cast(Any, self.kv), self.log)
+        self.stores = {name: Kv(name, cast(Any, self.kv)) for name in PARTICIPANTS}
         self.armed: list[Any] | None = None
         """The pending fault: [protocol points until it fires, pause in nanoseconds or 0 to die, point name filter]."""
         self.active = True
@@ -57,7 +62,7 @@ class ShardProcess:
         self._history = history
         self._elements = 0
         keys = range(world.options["keys"])
-        self._keys = [f"{f'k{group}' if group > 1 else 'r'}/{at}" for group in world.groups for at in keys]
+        self._keys = [f"{prefix}/{at}" for prefix in (*PARTICIPANTS, _ATTACHED) for at in keys]
 
     def _clock(self) -> float:
         return float(EPOCH + self.world.scheduler.now / SECOND + self.skew)
@@ -142,16 +147,22 @@ class ShardProcess:
         self.acknowledged += outcome == "ok"
 
     def _transact(self) -> Flow[None]:
-        """Run a cross-shard transaction, as ``tx.kv`` does."""
+        """Run a transaction over the participants and the decision's own keys."""
         stream, options = self.stream, self.world.options
         steps = self._draw_steps(self._keys)
         operation = self._invoke(steps)
         gtid = gtids.new(SPACE, self._clock(), options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
-        write_set = WriteSet()
+        write_sets = {_ATTACHED: WriteSet()}
+        parts: list[EnlistedBranch] = []
         lists: dict[str, list[str]] = {}
         seen: Steps = []
         try:
             for kind, key, element in steps:
+                name = key.partition("/")[0]
+                if name not in write_sets:
+                    parts.append(EnlistedBranch(Branch(gtid, name), self.stores[name]))
+                    write_sets[name] = self.stores[name].begin(parts[-1].branch).write_set
+                write_set = write_sets[name]
                 if key not in lists:
                     item = yield from self.kv.get(key)
                     write_set.saw(key, item)
@@ -165,7 +176,7 @@ class ShardProcess:
         except QuorateError:
             self._end(operation, "fail")
             return
-        ended = yield from self._commit(gtid, write_set, operation, seen)
+        ended = yield from self._commit(gtid, parts, write_sets[_ATTACHED], operation, seen)
         if ended is not None and ended.decided is not None:
             try:
                 if not ended.applied:
@@ -175,17 +186,17 @@ class ShardProcess:
                 self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
                 self.world.probe("left to others")
-        self.store.let_go(Branch(gtid, STORE))
+        for part in parts:
+            part.participant.let_go(part.branch)
 
     def _commit(
-        self, gtid: gtids.Gtid, write_set: WriteSet, operation: Operation, seen: Steps
+        self, gtid: gtids.Gtid, parts: list[EnlistedBranch], write_set: WriteSet, operation: Operation, seen: Steps
     ) -> Flow[CommitResult | None]:
         early = self.stream.chance(self.world.options["early"])
-        branch = Branch(gtid, STORE)
         try:
-            decision_writes, more = yield from invoke("shards", self.store, self.store.split_writes, branch, write_set)
-            parts = [EnlistedBranch(branch, self.store)] if more else []
-            ended: CommitResult = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
+            ended: CommitResult = yield from commit(
+                gtid, parts, self.log, self.name, write_set.attached_writes(), early
+            )
             self._end(operation, "ok", seen)
             return ended
         except AbortedError:
@@ -199,21 +210,13 @@ class ShardProcess:
         return None
 
     def _single(self) -> Flow[None]:
-        """Run a single-shard operation: a get, a list of all keys, or a commit conditional on the keys read."""
-        stream = self.stream
-        group = stream.choice(self.world.groups)
-        keys = [key for key in self._keys if self.kv.group_of(key.encode()) == group]
-        mode = stream.between(0, 3)
-        steps: Steps = [["r", stream.choice(keys), None]] if not mode else [["r", key, None] for key in keys]
-        if mode > 1:
-            steps = self._draw_steps(keys)
+        """Run a plain commit that is conditional on the keys read.
+
+        A read without it would not be serializable with the transactions, because it ignores prepared intents.
+        """
+        steps = self._draw_steps(self._keys)
         operation = self._invoke(steps)
         try:
-            if mode == 1:
-                prefix = keys[0].partition("/")[0] + "/"
-                found = {item.key: json.loads(item.value) for item in (yield from self.kv.list(prefix))}
-                self._end(operation, "ok", [["r", key, found.get(key, [])] for _, key, _ in steps])
-                return
             seen: Steps = []
             lists: dict[str, list[str]] = {}
             conditions, writes = {}, {}
@@ -232,8 +235,7 @@ class ShardProcess:
             self._end(operation, "fail")
             return
         try:
-            if mode:
-                yield from self.kv.commit(list(conditions.values()), list(writes.values()))
+            yield from self.kv.commit(list(conditions.values()), list(writes.values()))
             self._end(operation, "ok", seen)
         except (DeadlineExceededError, OutcomeUnknownError) as error:
             done = getattr(error, "maybe_done", True)
@@ -266,7 +268,7 @@ class ShardProcess:
 
     def sweep(self) -> Flow[SweepReport]:
         keep = self.world.options["keep"] / SECOND
-        report = yield from sweep({STORE: self.store}, self.log, SPACE, self.name, keep=keep)
+        report = yield from sweep(self.stores, self.log, SPACE, self.name, keep=keep)
         self.world.probe("swept")
         for name, found in (("committed", report.committed), ("aborted", report.aborted)):
             if found:

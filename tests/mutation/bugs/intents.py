@@ -1,22 +1,20 @@
-"""Planted bugs in cross-shard transactions."""
+"""Planted bugs in the store as a participant in two-phase commit."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
-from lab.simulation.shards.run import SIMULATION
-from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kv.protocol import commands, decisions, intent_resolver
-from quorate.kv.protocol.intent_resolver import Work
-from quorate.kv.protocol.results import Locker
+from lab.simulation.intents.run import SIMULATION
+from quorate.common.time_units import MILLISECOND
+from quorate.kv.protocol import commands
 from quorate.kv.server import service as services
 from quorate.kv.store.intents import Intent, Locks, Outcomes
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.transactions.participants.kv import Kv
-from quorate.transactions.protocol.flow import Failed, Flow, gather
+from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch, Vote
 
 _intent = Intent.__init__
@@ -24,7 +22,7 @@ _finish = KvStateMachine._finish
 _prepare = KvStateMachine._prepare
 _commit_one = KvStateMachine._commit_one
 _finished = KvStateMachine._finished
-_against = Locks.against
+_vote = Kv.prepare
 
 
 def _without_intents(machine: KvStateMachine) -> Iterator[bytes]:
@@ -39,11 +37,6 @@ def _without_outcomes(machine: KvStateMachine) -> Iterator[bytes]:
     pieces = list(snapshot(machine))
     machine.outcomes = outcomes
     return iter(pieces)
-
-
-def _settle_none(lockers: Sequence[Locker], group: int) -> Work[list[Locker]]:
-    yield from ()
-    return list(lockers)
 
 
 def _lock_only_writes(self: Intent, *arguments: Any) -> None:
@@ -78,9 +71,9 @@ def _prepare_whatever_was(self: KvStateMachine, body: bytes) -> bytes:
 
 
 def _prepare_on_no_conditions(self: KvStateMachine, body: bytes) -> bytes:
-    id_, decision, deadline_ms, at_once, commit = commands.prepare_of(body)
+    id_, deadline_ms, at_once, commit = commands.prepare_of(body)
     _, writes, _ = commands.commit_of(commit)
-    return _prepare(self, commands.prepare_body(id_, decision, deadline_ms, commands.commit_body([], writes), at_once))
+    return _prepare(self, commands.prepare_body(id_, deadline_ms, commands.commit_body([], writes), at_once))
 
 
 def _put_ignoring_locks(self: KvStateMachine, put: commands.Put) -> bytes:
@@ -98,38 +91,13 @@ def _not_remembered(self: KvStateMachine, id_: bytes, writes: Any, until_ms: int
     return result
 
 
-def _abort_alone(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._record(place)
-    if record is not None:
-        return decisions.is_commit(record)
-    time = yield from intent_resolver._clock()
-    return False if time > deadline + decisions.GRACE / SECOND else None
-
-
-def _prepared_is_committed(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._record(place)
-    return record is None or decisions.is_commit(record)
-
-
 def _readers_drop_out(self: Kv, branch: Branch) -> Flow[Vote]:
-    """Validate the reads of a read-only shard without locking them."""
-    work = yield from self._of(branch)
-    assert work.shards is not None
-    work.prepare_sent = True
-    writing = {group: parts for group, parts in work.shards.items() if parts[1]}
-    found = yield from gather(
-        [
-            self._prepare(branch, group, *parts, False)
-            if group in writing
-            else self._call("look", self.client.commit, parts[0], parts[1])
-            for group, parts in work.shards.items()
-        ]
-    )
-    for result in found:
-        if isinstance(result, Failed):
-            raise result.error
-    branch.token = ",".join(str(group) for group in sorted(writing))
-    return Vote.YES if writing else Vote.READ_ONLY
+    """Validate the reads of a read-only branch without locking them."""
+    write_set = self._of(branch).write_set
+    if write_set.writes() or write_set.is_empty:
+        return (yield from _vote(self, branch))
+    yield from self._call("look", self.client.commit, write_set.conditions(), [])
+    return Vote.READ_ONLY
 
 
 _bug = partial(Bug, SIMULATION)
@@ -137,7 +105,6 @@ _bug = partial(Bug, SIMULATION)
 
 _BUSY: Final = {
     "keys": 1,
-    "groups": 2,
     "processes": 4,
     "think": MILLISECOND,
     "requests": 40,
@@ -146,7 +113,6 @@ _BUSY: Final = {
 _DYING: Final = {**_BUSY, "die_rate": 0.2, "timeout": 300 * MILLISECOND}
 _LATE: Final = {
     **_DYING,
-    "groups": 3,
     "die_rate": 0.5,
     "late_rate": 0.5,
     "sweep_every": 500 * MILLISECOND,
@@ -190,12 +156,6 @@ BUGS: Final = Catalog(
         options={**_DYING, **_SNAPSHOTS},
     ),
     _bug(
-        "decided-is-not-in-force",
-        "A request that meets an intent does not look up its decision.",
-        Patch(intent_resolver, "settle_all", _settle_none),
-        options={**_BUSY, "early": 1.0, "single": 0.5},
-    ),
-    _bug(
         "reads-not-locked",
         "Keys that were read are not locked after the prepare.",
         Patch(Intent, "__init__", _lock_only_writes),
@@ -233,25 +193,13 @@ BUGS: Final = Catalog(
     ),
     _bug(
         "outcome-not-remembered",
-        "A shard does not remember that it committed an intent.",
+        "The store does not remember that it committed an intent.",
         Patch(KvStateMachine, "_finished", _not_remembered),
         options=_LATE,
     ),
     _bug(
-        "aborted-without-decision",
-        "A request that waits too long aborts the intent without recording a decision.",
-        Patch(intent_resolver, "_decision", _abort_alone),
-        options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND},
-    ),
-    _bug(
-        "prepared-is-committed",
-        "An undecided intent counts as committed.",
-        Patch(intent_resolver, "_decision", _prepared_is_committed),
-        options=_BUSY,
-    ),
-    _bug(
         "readers-drop-out",
-        "A shard without writes leaves the transaction when it votes.",
+        "A branch without writes leaves the transaction when it votes.",
         Patch(Kv, "prepare", _readers_drop_out),
         options=_BUSY,
     ),

@@ -1,4 +1,4 @@
-"""Worker processes run cross-shard transactions while workers and members are killed and paused at random.
+"""Worker processes run transactions in the store while workers and members are killed and paused at random.
 
 The history must be strictly serializable, and nothing may stay prepared or locked. QUORATE_CHAOS_SECONDS sets the
 duration (default 15), and QUORATE_CHAOS_SEED selects the faults.
@@ -17,12 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.faults.chaos.kv.shard_worker import KEYS
+from tests.faults.chaos.kv.transaction_worker import KEYS, participants
 from tests.support import soaking
 from tests.support.bank import until
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
-from tests.support.shards import SHARDS
 
 from lab.checkers import list_append
 from lab.checkers.history import History, Operation
@@ -59,7 +58,7 @@ class Chaos:
             "file": str(self.files[-1]),
             "tasks": TASKS,
         }
-        command = [sys.executable, "-m", "tests.faults.chaos.kv.shard_worker", json.dumps(task)]
+        command = [sys.executable, "-m", "tests.faults.chaos.kv.transaction_worker", json.dumps(task)]
         return subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE)
 
     def end(self) -> None:
@@ -89,7 +88,7 @@ class Chaos:
         self.workers[index] = self._worker()
 
     def pause_worker(self) -> None:
-        """Pause a worker beyond its transaction deadline, so that other workers abort its transactions."""
+        """Pause a worker beyond its transaction deadline, so that recovery aborts its transactions."""
         worker = self.random.choice(self.workers)
         worker.send_signal(signal.SIGSTOP)
         time.sleep(4.5)
@@ -143,9 +142,9 @@ def history_of(files: list[Path]) -> History:
 
 @pytest.mark.chaos
 @pytest.mark.timeout(int(SECONDS * 2 + 1200))
-def test_cross_shard_transactions_stay_strictly_serializable(tmp_path: Path, report: list[str]) -> None:
+def test_transactions_stay_strictly_serializable(tmp_path: Path, report: list[str]) -> None:
     (tmp_path / "store").mkdir()
-    with KvCluster(tmp_path / "store", settings=SHARDS) as store:
+    with KvCluster(tmp_path / "store") as store:
         store.steady()
         chaos = Chaos(store, tmp_path)
         try:
@@ -161,7 +160,9 @@ def test_cross_shard_transactions_stay_strictly_serializable(tmp_path: Path, rep
             chaos.wait_for_progress()
         finally:
             chaos.end()
-        with Coordinator(",".join(store.addresses), space="chaos", sweep_every=None) as coordinator:
+        with Coordinator(
+            ",".join(store.addresses), participants(store.addresses), space="chaos", sweep_every=None
+        ) as coordinator:
 
             def recovered() -> bool:
                 try:
@@ -174,13 +175,13 @@ def test_cross_shard_transactions_stay_strictly_serializable(tmp_path: Path, rep
             until(recovered, "recovery", TIMEOUT)
         history = history_of(chaos.files)
         with store.client() as kv:
-            assert [held for group in kv.coordinator.groups() for held in kv.coordinator.held(group)] == []
+            assert kv.coordinator.held() == []
             for key in KEYS:
                 item = kv.get(key)
                 steps = [["r", key, [] if item is None else json.loads(item.value)]]
                 history.end(history.invoke("end", "txn", None, [["r", key, None]]), "ok", steps)
         outcomes = Counter(operation.outcome for operation in history.operations)
-        report.append(f"shards, seed {SEED}: {chaos.failures.total()} faults; {dict(outcomes)}")
+        report.append(f"store transactions, seed {SEED}: {chaos.failures.total()} faults; {dict(outcomes)}")
         found = list_append.check(history)
         assert not found, "\n".join(found[:5])
         assert outcomes["ok"] > MIN_FAULTS * MIN_PROGRESS

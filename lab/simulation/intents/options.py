@@ -15,13 +15,13 @@ FAULTS: Final = paxos.FAULTS
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = RandomStream(seed, "shards")
+    stream = RandomStream(seed, "intents")
     members = paxos.draw(seed)
     heartbeat = 50 * MILLISECOND
     timeout = heartbeat * 4
     return {
         **members,
-        "groups": stream.choice((2, 3, 3)),
+        "groups": 1,
         "heartbeat": heartbeat,
         "election_timeout": timeout,
         "lease": timeout * stream.choice((0, 0, 1)),
@@ -53,7 +53,6 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     reductions = swarm.Reductions(options)
     change = reductions.add
     change("three members", members=3, accept_quorum=0)
-    change("two groups", groups=2)
     if options["duration"] > SECOND:
         change("half as long", duration=options["duration"] // 2)
         change("a tenth shorter", duration=options["duration"] * 9 // 10)

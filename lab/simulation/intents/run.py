@@ -1,4 +1,4 @@
-"""One run of cross-shard transactions: a phase with faults, a recovery phase, and the final checks.
+"""One run of two-phase commit in the store: a phase with faults, a recovery phase, and the final checks.
 
 The history must be strictly serializable, the members must be equal, and no transaction may stay prepared.
 """
@@ -8,10 +8,10 @@ from typing import Any
 from lab.checkers import list_append
 from lab.checkers.history import History
 from lab.simulation.engine.run import ProtocolSimulation
+from lab.simulation.intents import options as swarm
+from lab.simulation.intents.processes import ApplicationProcess
 from lab.simulation.paxos.run import Run as PaxosRun
 from lab.simulation.paxos.world import World
-from lab.simulation.shards import options as swarm
-from lab.simulation.shards.processes import ShardProcess
 from quorate.common.time_units import SECOND
 from quorate.transactions.protocol.flow import Done, Failed
 
@@ -20,17 +20,17 @@ _RESPAWN_INTERVAL = 300_000_000
 """The interval at which a dead process is replaced, in nanoseconds."""
 
 
-class ShardProcesses:
+class ApplicationProcesses:
     """The processes of a run. They replace ``paxos.clients.KvClients``."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._active = False
         self.history = History(lambda: world.scheduler.now, model="list-append")
-        self.all: list[ShardProcess] = []
+        self.all: list[ApplicationProcess] = []
 
-    def _new(self) -> ShardProcess:
-        process = ShardProcess(self._world, self.history, len(self.all) + 1)
+    def _new(self) -> ApplicationProcess:
+        process = ApplicationProcess(self._world, self.history, len(self.all) + 1)
         self.all.append(process)
         return process
 
@@ -81,11 +81,11 @@ class ShardProcesses:
 
 
 class Run(PaxosRun):
-    """One run of the cross-shard transaction simulation."""
+    """One run of the simulation of intents."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, {**options, "clients": 1}, keep_trace)
-        self.processes = self.clients = ShardProcesses(self.world)  # type: ignore[assignment]  # same interface
+        self.processes = self.clients = ApplicationProcesses(self.world)  # type: ignore[assignment]  # same interface
         self._clean = False
         self._final_read_done = False
 
@@ -113,8 +113,8 @@ class Run(PaxosRun):
     def _prepared(self) -> list[str]:
         """Return the ids of the prepared transactions."""
         world = self.world
-        services = [world.service(world.leader(group), group) for group in world.groups]
-        return [repr(id_) for service in services if service is not None for id_ in service.machine.locks.intents]
+        service = world.service(world.leader(), 1)
+        return [] if service is None else [repr(id_) for id_ in service.machine.locks.intents]
 
     def _swept(self, result: Done[Any] | Failed) -> None:
         """Record whether a sweep left nothing to do. A failed sweep is repeated."""
