@@ -10,9 +10,7 @@ A core does no I/O and reads no clock. Its driver calls:
 After any number of these calls, ``drain()`` returns their output: writes, messages and committed entries. One drain may
 carry hundreds of proposals. One fsync covers them, and one socket write carries their replies.
 
-``deadline()`` returns NEVER if no ``tick`` is needed. ``state()`` returns the core's whole state as a hashable value,
-for the model checker. Cores with equal states behave identically. The state is canonical: times are relative to the
-last event, tokens are relative to the durable one, and values that no longer matter are omitted.
+``deadline()`` returns NEVER if no ``tick`` is needed.
 
 The core, not the driver, enforces durability. A message that makes a promise (a vote, an acknowledgement, an accepted
 epoch) is queued with the token of the write that it depends on. It stays in the :class:`Outbox` until ``persisted``
@@ -20,18 +18,12 @@ reports that write, so a driver cannot send it too early.
 """
 
 from collections import deque
-from collections.abc import Hashable
 from typing import Final, Generic, TypeVar
 
 Message = TypeVar("Message")
 
 NEVER: Final = -1
 """A deadline that never expires."""
-
-
-def until(deadline: int, now: int) -> int:
-    """Return the time left until ``deadline``: 0 if it has passed, NEVER for NEVER. Used in model-checker states."""
-    return NEVER if deadline == NEVER else max(deadline - now, 0)
 
 
 class Outbox(Generic[Message]):
@@ -96,20 +88,3 @@ class Outbox(Generic[Message]):
         # Replace an empty dict too: messages that the caller sends while it iterates must not appear in it.
         ready, self._ready = self._ready, {}
         return ready
-
-    def state(self) -> Hashable:
-        """Return the canonical state for the model checker: channels sorted, tokens relative to the durable one.
-
-        Messages must be hashable.
-        """
-        durable = self._durable
-        ready = tuple([(channel, tuple(self._ready[channel])) for channel in sorted(self._ready)])
-        held = tuple([(token - durable, channel, message) for token, channel, message in self._held])
-        return ready, held, self._issued - durable
-
-    def ahead(self, token: int) -> int:
-        """Return the distance of ``token`` from the durable token, or 0 if it is durable.
-
-        Used in model-checker states.
-        """
-        return max(token - self._durable, 0)

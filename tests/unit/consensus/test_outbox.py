@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus.contract import Outbox
-from quorate.consensus.zab.messages import Ping, UpToDate
+from quorate.consensus.zab.messages import Ping
 
 PROMISE = Ping(1)
 OTHER = Ping(2)
@@ -70,15 +70,6 @@ def test_only_pending_writes_can_become_durable(token: int) -> None:
     outbox.token()
     with pytest.raises(AssertionError):
         outbox.persisted(token)
-
-
-def test_state_distinguishes_held_from_ready_messages() -> None:
-    ready: Outbox[UpToDate] = Outbox()
-    held: Outbox[UpToDate] = Outbox()
-    ready.send(1, UpToDate())
-    held.send_after(held.token(), 1, UpToDate())
-    assert ready.state() != held.state()
-    assert hash(ready.state()) == hash(ready.state())
 
 
 def test_send_does_not_modify_previously_taken_result() -> None:

@@ -7,9 +7,7 @@ While a lease lasts, the acceptor gives no promise to another proposer, so the l
 restart the acceptor does not know which leader held the lease, so it waits for one full lease period.
 """
 
-from collections.abc import Hashable
-
-from quorate.consensus.contract import Outbox, until
+from quorate.consensus.contract import Outbox
 from quorate.consensus.paxos.log import Log
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import (
@@ -201,7 +199,3 @@ class Acceptor:
             first = log.decided + 1
             log.decided = decided
             self.events.append(Chosen(first, log.between(first, decided)))
-
-    def state(self, now: int) -> Hashable:
-        bound = until(self.bound_until, now)
-        return self.log.state(), self.promised, self.accepted, self._synced, bound, self.bound_to if bound else 0

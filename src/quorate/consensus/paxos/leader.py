@@ -441,28 +441,3 @@ class PaxosLeader:
         self._followers.pop(sid, None)
         self._promises.pop(sid, None)
         self._rejecting.discard(sid)
-
-    # ---- for the model checker
-
-    def state(self, now: int) -> Hashable:
-        """Return the canonical state, with tokens relative to the durable one and times relative to ``now``."""
-        ahead = self._outbox.ahead
-        return (
-            (self.ballot, self.established, self.ready, self._adopted, self._first, ahead(self._token)),
-            tuple([(sid, self._promises[sid]) for sid in sorted(self._promises)]),
-            tuple([(sid, f.accepted, f.heard, f.synced) for sid, f in sorted(self._followers.items())]),
-            (
-                tuple(sorted(self._rejecting)),
-                tuple(sorted(self.prepared)),
-                self.preempted,
-                self.lagging,
-                self.transfer_target,
-                self._transfer_sent,
-            ),
-            tuple(self._queue),
-            tuple([(ahead(token), last) for token, last in self._unsynced]),
-            (self._durable, self._announced, self._number, self._confirmed),
-            tuple([(number, now - sent) for number, sent in self._sent]),
-            (max(self._lease_until - now, 0), now - self.confirmed_at),
-            tuple(self._reads),
-        )

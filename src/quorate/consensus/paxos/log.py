@@ -1,6 +1,6 @@
 """The in-memory log of a Paxos member."""
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 
 from quorate.consensus.paxos import members
 from quorate.consensus.paxos.members import Members
@@ -132,6 +132,3 @@ class Log:
         later = [(at, found) for at, found in self._configurations if at > base]
         self._configurations = [(base, base_members), *later]
         self._latest()
-
-    def state(self) -> Hashable:
-        return self.base, tuple(self._entries), self.decided, self._configurations[0][1]

@@ -25,7 +25,7 @@ def proposer_of(ballot: int) -> int:
 
 
 class Record:
-    """The base class of these records. They compare by type and fields, and are hashable for the model checker."""
+    """The base class of these records. They compare by type and fields."""
 
     __slots__: tuple[str, ...] = ()
 

@@ -21,7 +21,7 @@ from collections.abc import Hashable, Sequence
 from random import Random
 
 from quorate.common.environment import next_multiple
-from quorate.consensus.contract import NEVER, Outbox, until
+from quorate.consensus.contract import NEVER, Outbox
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.leader import NewTerm, PaxosLeader, no_term
 from quorate.consensus.paxos.log import Log
@@ -628,21 +628,3 @@ class PaxosPeer:
             self._prepare(ballot_of(self._round + 1, self.settings.sid))
         else:
             self._step_down()
-
-    # ---- for the model checker
-
-    def state(self) -> Hashable:
-        now = self._now
-        return (
-            self.acceptor.state(now),
-            self.outbox.state(),
-            None if self.leader is None else self.leader.state(now),
-            self.following,
-            self._round,
-            (tuple(self._reads.items()), tuple(self.learners), until(self._transfer_deadline, now)),
-            self._probe,
-            tuple(sorted(self._grants)),
-            until(self._deadline, now),
-            min(now - self._heard_at, self._election_timeout),
-            (self._election_timeout, tuple(sorted(self._suspected)), self._paused),
-        )

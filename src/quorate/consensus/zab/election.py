@@ -29,9 +29,8 @@ Only the votes of the active configuration count. The voters of a pending one ge
 leader needs them to establish its epoch. Apache ignores older rounds, so the voters also move to their round.
 """
 
-from collections.abc import Hashable
 
-from quorate.consensus.contract import NEVER, until
+from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import Notification, State, Vote
 from quorate.consensus.zab.replica import ZabReplica
@@ -361,21 +360,3 @@ class Election:
             # A LOOKING Apache server repeats its vote only after a silence, or in reply to an older round.
             clock = 0 if self.abstains and sid in self._awaited else self.round
             replica.outbox.send(sid, Notification(self.state, self.vote, clock, config=replica.active.text))
-
-    def state_summary(self, now: int) -> Hashable:
-        rounds = self.round, max(self.round + 1, self._nonvoter_round)
-        settled = rounds, self.state, self.vote, self.decided, tuple(sorted(self._reachable))
-        if self.state != State.LOOKING:
-            return settled  # the next round starts without any received votes
-        ballots = [
-            tuple([(sid, b.vote, b.round, b.state, b.version) for sid, b in sorted(known.items())])
-            for known in (self._received, self._settled)
-        ]
-        times = (
-            until(self._finalize_at, now),
-            until(self._resend_at, now),
-            self._resend_wait,
-            until(self._prompt_at, now),
-        )
-        outstanding = tuple(sorted(self._awaited)), tuple(sorted(self._unanswered))
-        return settled, self._own, *ballots, times, outstanding, until(self._abstain_until, now)

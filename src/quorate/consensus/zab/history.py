@@ -9,7 +9,7 @@ first entry has counter 1.
 """
 
 from collections import deque
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import LocalProtocolError
@@ -110,6 +110,3 @@ class History:
     def _all(self) -> Iterator[ZabEntry]:
         yield from self._window
         yield from self._tail
-
-    def state(self) -> Hashable:
-        return self.base, self.committed, self.last, (*self._window, *self._tail)

@@ -18,7 +18,6 @@ from collections import deque
 from collections.abc import Collection, Hashable
 from enum import IntEnum
 
-from quorate.consensus.contract import NEVER, until
 from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
@@ -83,17 +82,6 @@ class LearnerState:
         self.early = 0
         """The last zxid of this epoch that it acknowledged before NEWLEADER. It counts only after that."""
         self.heard = now
-
-    def state(self, now: int, committed: int, silence_max: int) -> Hashable:
-        """Return the canonical state. Acknowledgements below ``committed`` and silences above the maximum are equal."""
-        phase = self.phase
-        return (
-            (self.link, self.sid, self.observer, int(phase)),
-            (self.last_zxid, self.config_version) if phase < SyncPhase.SYNCING else 0,
-            max(self.acked, committed),
-            self.early if phase == SyncPhase.SYNCING else 0,
-            min(now - self.heard, silence_max),
-        )
 
 
 class Leader:
@@ -638,31 +626,6 @@ class Leader:
         if self.established:
             return min(self._ping_at, self.check_at)
         return min(self._ping_at, self._gather_deadline if self.epoch < 0 else self._init_deadline)
-
-    def state(self, now: int) -> Hashable:
-        settings, outbox = self._settings, self._replica.outbox
-        committed = self._replica.history.committed
-        silence_max = max(settings.init_limit, settings.sync_limit) + 1
-        gathering, acking = self.epoch < 0, not self._epoch_acked
-        return (
-            tuple([self.learners[link].state(now, committed, silence_max) for link in sorted(self.learners)]),
-            (self.epoch, self.established, bool(self.failed), self.last_proposed, self._epoch_acked),
-            (self._initial_epoch, 0 if self.established else self._initial_last),
-            tuple(sorted(self._accepted.items())) if gathering else (),
-            tuple(sorted(self._epoch_acks)) if acking else (),
-            tuple(sorted(self.spent)) if acking else (),
-            outbox.ahead(self._epoch_token),
-            -1 if self._entered_token < 0 else outbox.ahead(self._entered_token),
-            max(self._durable_zxid, committed),
-            tuple(self._proposed),
-            tuple([(outbox.ahead(token), zxid) for token, zxid in self._logged]),
-            tuple(self._syncs),
-            (self.retired, self.successor, tuple(self._replaced)),
-            until(self._gather_deadline, now) if gathering else NEVER,
-            NEVER if self.established else until(self._init_deadline, now),
-            until(self.check_at, now),
-            until(self._ping_at, now),
-        )
 
 
 def _runs(zxids: list[int]) -> list[tuple[int, int]]:

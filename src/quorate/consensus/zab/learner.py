@@ -9,10 +9,8 @@ after its commit is acknowledged, so a leader that lacks it cannot win this memb
 Sources: Zab 1.0; Learner.java for the packets that a leader may send in each phase.
 """
 
-from collections.abc import Hashable
 from enum import IntEnum
 
-from quorate.consensus.contract import until
 from quorate.consensus.zab.configuration import Configuration, parse
 from quorate.consensus.zab.history import History, follows
 from quorate.consensus.zab.messages import (
@@ -393,20 +391,6 @@ class Learner:
 
     def deadline(self) -> int:
         return self._deadline
-
-    def state(self, now: int) -> Hashable:
-        phase = self.phase
-        return (
-            (self.leader, self.observer, self.link, int(phase), bool(self.failed), self.epoch),
-            (self.successor, self._withholding),
-            tuple(self._received),
-            None if self._incoming is None or self._snap is None else (self._incoming.state(), self._snap.snapshot),
-            # After UPTODATE, the history tracks the committed zxid itself.
-            0 if phase == LearnerPhase.SERVING else self._committed,
-            self._synced_last if phase == LearnerPhase.ENTERING else 0,
-            self._replica.outbox.ahead(self._install_token),
-            until(self._deadline, now),
-        )
 
 
 def _configuration(text: bytes) -> Configuration:

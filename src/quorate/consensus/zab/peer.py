@@ -14,7 +14,7 @@ picks. The driver dials the leader when a drain requests it, and reports ``conne
 
 from collections.abc import Hashable
 
-from quorate.consensus.contract import Outbox, until
+from quorate.consensus.contract import Outbox
 from quorate.consensus.zab.configuration import Configuration, parse, version_of
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import History
@@ -476,21 +476,3 @@ class Peer:
         self._dials += 1
         self._dialling = True
         self._dial = self.learner.leader
-
-    def state(self) -> Hashable:
-        now, leader, learner = self._now, self.leader, self.learner
-        dialling = None
-        if learner is not None and learner.phase <= LearnerPhase.DISCOVERY:
-            retries = until(self._dial_at, now), self._dial_wait, self._dials, self._handover
-            dialling = self._dial, self._dialling, retries
-        return (
-            self.replica.state(),
-            self.election.state_summary(now),
-            None if leader is None else leader.state(now),
-            None if learner is None else learner.state(now),
-            dialling,
-            self._rejected,
-            tuple(sorted(self._reachable)),
-            () if leader is None or leader.established else tuple(sorted(self._defected)),
-            () if leader is None else tuple(self._probed.items()),
-        )

@@ -126,20 +126,6 @@ class InstallSnapshot(Message):
 WriteRequest = Append | Truncate | StoreAcceptedEpoch | StoreCurrentEpoch | StoreConfiguration | InstallSnapshot
 
 
-def write_state(write: WriteRequest, outbox: "Outbox[Message]") -> Hashable:
-    """Return the canonical state of a pending write, for the model checker. Snapshots must be hashable."""
-    token = outbox.ahead(write.token)
-    if isinstance(write, Append):
-        return "append", tuple(write.entries), token
-    if isinstance(write, Truncate):
-        return "truncate", write.zxid, token
-    if isinstance(write, InstallSnapshot):
-        return "install", write.zxid, write.snapshot, tuple(write.entries), token
-    if isinstance(write, StoreConfiguration):
-        return "configuration", write.active, write.pending, token
-    return "accepted" if isinstance(write, StoreAcceptedEpoch) else "current", write.epoch, token
-
-
 # ---- events for the service, in order; a ZabEntry among them is a committed entry to apply
 
 
@@ -309,18 +295,3 @@ class ZabReplica:
         token = self.outbox.token()
         self.writes.append(Append(entries, token))
         return token
-
-    def state(self) -> Hashable:
-        outbox = self.outbox
-        return (
-            self.history.state(),
-            self.accepted_epoch,
-            self.current_epoch,
-            self.incomplete,
-            self.active,
-            self.pending,
-            outbox.state(),
-            tuple([write_state(write, outbox) for write in self.writes]),
-            tuple(self.events),
-            tuple(self.disconnects),
-        )

@@ -21,7 +21,6 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     Synced,
     WriteRequest,
-    write_state,
 )
 from quorate.errors import LocalProtocolError
 
@@ -144,17 +143,3 @@ class Standalone:
         drained = ZabOutput(self._writes, self._events, {}, [], None)
         self._writes, self._events = [], []
         return drained
-
-    def state(self) -> Hashable:
-        return (
-            self.history.state(),
-            self.outbox.state(),
-            self._started,
-            self.leading,
-            self.next_zxid,
-            tuple(self._proposed),
-            tuple([(self.outbox.ahead(token), zxid) for token, zxid in self._logged]),
-            tuple([write_state(write, self.outbox) for write in self._writes]),
-            tuple(self._events),
-            tuple(self._syncs),
-        )

@@ -553,36 +553,6 @@ def test_heartbeats_are_rare_only_with_a_long_timeout_and_no_lease() -> None:
     assert beats == [125 * MILLISECOND, 50 * MILLISECOND, 50 * MILLISECOND]
 
 
-def test_state_tells_every_step_apart_and_is_the_same_for_the_same_steps() -> None:
-    def states() -> list[object]:
-        solo = Solo(lease=LEASE)
-        found: list[object] = [solo.peer.state()]
-        ballot = solo.lead(2)
-        steps: list[Callable[[], object]] = [
-            lambda: solo.peer.propose(b"a"),
-            solo.drain,
-            solo.persist,
-            lambda: solo.receive(2, Accepted(ballot, 2)),
-            lambda: solo.wait(TURN),
-            lambda: solo.receive(2, HeartbeatReply(ballot, 1)),
-            lambda: solo.receive(3, Nack(ballot, NEW)),
-        ]
-        for step in steps:
-            step()
-            found.append(solo.peer.state())
-        return found
-
-    assert len({*states(), *states()}) == 8
-
-
-def test_state_has_the_log_and_the_holder_of_a_lease_only_while_it_lasts() -> None:
-    assert len({Solo(entries=commands(letter)).peer.state() for letter in "ab"}) == 2
-    acceptors = [Solo().peer.acceptor for _ in range(2)]
-    for acceptor, holder in zip(acceptors, (OLD, NEW), strict=True):
-        acceptor.bound_to, acceptor.bound_until = holder, 10
-    assert [len({acceptor.state(now) for acceptor in acceptors}) for now in (9, 10)] == [2, 1]
-
-
 def test_remaining_quorum_ends_phase_1_when_a_promise_contradicts_a_chosen_entry() -> None:
     solo = Solo(accepted=OLD, entries=commands("a"), decided=1)
     ballot = solo.campaign()

@@ -330,9 +330,9 @@ def test_an_abstaining_member_prompts_a_new_round_that_only_apache_enters() -> N
     prompts = [message for message in notified(solo, 2) if message.round > election.round]
     assert [prompt.vote for prompt in prompts] == [Vote(2, -2, 0)] * 2
     voter = Solo(2, voters=(1, 2, 3))
-    before = voter.peer.election.state_summary(0)
+    before = voter.peer.election.round, voter.peer.election.vote
     voter.receive(1, prompts[0])
-    assert voter.peer.election.state_summary(0) == before
+    assert (voter.peer.election.round, voter.peer.election.vote) == before
 
 
 def test_an_incomplete_member_does_not_lead_by_an_epoch_whose_history_it_lost() -> None:

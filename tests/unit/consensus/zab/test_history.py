@@ -94,14 +94,6 @@ def test_a_replacement_starts_over_from_a_snapshot() -> None:
     history.append(entry(1, 5))
 
 
-def test_state_is_hashable_and_distinguishes_histories() -> None:
-    one, other = History(0, entries(1, 1, 3), 10), History(0, entries(1, 1, 3), 10)
-    assert one.state() == other.state()
-    other.commit(zxid(1, 1))
-    assert one.state() != other.state()
-    assert hash(one.state()) != hash(other.state())
-
-
 def test_commit_before_the_first_entry_of_the_tail_commits_nothing() -> None:
     history = History(zxid(1, 4), entries(2, 1, 2), 10)
     assert history.commit(zxid(2, 0)) == []

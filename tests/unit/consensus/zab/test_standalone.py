@@ -118,14 +118,6 @@ def test_peer_messages_raise_local_protocol_error() -> None:
         core.receive(-1, Ping(0))
 
 
-def test_state_is_hashable_and_changes_on_start() -> None:
-    one, other = Standalone(0, [], 10), Standalone(0, [], 10)
-    assert one.state() == other.state()
-    other.start(0)
-    assert one.state() != other.state()
-    hash(other.state())
-
-
 def test_a_single_voter_elects_itself_and_enters_a_new_epoch_in_order() -> None:
     solo = Solo(1, voters=(1,), tail=entries(3, 1, 2), accepted_epoch=4, current_epoch=3)
     assert solo.role.state == State.LEADING
