@@ -36,10 +36,10 @@ TOOLS = ROOT / "requirements" / "compile.txt"
 # - runtime/disk/aio_fsync, open_files: they mostly make system calls, and tests replace those calls.
 # - consensus/paxos/group, peer: the simulation's checker intercepts their calls.
 # - consensus/paxos/host: the Kafka controller subclasses its class.
-# - consensus/paxos/messages: its comparisons use __slots__.
+# - consensus/paxos/messages: its comparisons use vars().
 # - kafka/protocol/compiler, messages: their time goes into the codecs that they generate at run time.
 # - kafka/protocol/errors: uncompiled modules subclass KafkaError.
-# - kafka/network/counters, kafka/metadata: they copy and compare objects by the names in __slots__.
+# - kafka/network/counters, kafka/metadata: they copy and add objects with vars().
 # - consul/catalog/backend, consul/endpoints: compiled, their nested functions would leave a cycle for each request.
 # - kafka/coordinator/transaction: compiling it gains nothing measurable.
 # - transactions: it consists of generators, which are no faster when compiled.

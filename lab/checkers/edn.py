@@ -35,8 +35,6 @@ _CLOSERS: Final = {"(": ")", "[": "]", "{": "}"}
 class Name(str):
     """A keyword or symbol."""
 
-    __slots__ = ()
-
 
 def values(text: str, source: str) -> Iterator[tuple[Any, int]]:
     """Yield each top-level value of ``text`` with its line number.
@@ -71,8 +69,6 @@ def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
 
 class Parser:
     """A cursor in ``text``. ``line`` is its line number, from 1."""
-
-    __slots__ = ("_at", "_counted", "_depth", "_line", "_source", "_text")
 
     def __init__(self, text: str, source: str) -> None:
         self._text = text

@@ -21,8 +21,6 @@ class Item:
         takers: The invocation steps of the dequeues with unknown outcome, if only those can take it.
     """
 
-    __slots__ = ("claimed", "taken_by", "taken_from", "takers", "value")
-
     def __init__(self, value: Any) -> None:
         self.value = value
         self.taken_from = 0

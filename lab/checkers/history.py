@@ -49,8 +49,6 @@ class Operation:
     can split the history, or None.
     """
 
-    __slots__ = ("began", "ended", "finished", "invoked", "key", "name", "outcome", "process", "result", "value")
-
     def __init__(self, process: str, name: str, key: Any, value: Any, invoked: int, began: int) -> None:
         self.process = process
         self.name = name

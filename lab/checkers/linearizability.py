@@ -46,8 +46,6 @@ The items are: previous chain, entry, state before, leading, window, unknowns, d
 class Placed:
     """An operation of the partial linearization, and the state after it."""
 
-    __slots__ = ("call", "state")
-
     def __init__(self, call: Call, state: Any) -> None:
         self.call = call
         self.state = state
@@ -63,8 +61,6 @@ class Failure:
         open: The calls that real time allows next, each with the reason why it cannot follow.
         calls: All calls on the key, in invocation order.
     """
-
-    __slots__ = ("blocked", "calls", "initial", "key", "model", "open", "placed", "state")
 
     def __init__(
         self,
@@ -97,8 +93,6 @@ class Verdict:
         keys: The number of keys that they were split into.
         steps: The number of attempts to linearize an operation.
     """
-
-    __slots__ = ("failure", "keys", "operations", "outcome", "reason", "steps", "undecided")
 
     def __init__(self, outcome: Conclusion, operations: int, keys: int, steps: int) -> None:
         self.outcome: Conclusion = outcome
@@ -189,32 +183,6 @@ class Search:
     from which linearized operations are removed. A call with unknown outcome has no completion. The search succeeds
     once all calls with known outcome are linearized.
     """
-
-    __slots__ = (
-        "_after",
-        "_before",
-        "_bit",
-        "_chain",
-        "_decided",
-        "_entry",
-        "_entry_call",
-        "_fewest",
-        "_furthest",
-        "_furthest_chain",
-        "_leading",
-        "_memory",
-        "_number",
-        "_partner",
-        "_state",
-        "_to_decide",
-        "_twin",
-        "_unknowns",
-        "_window",
-        "calls",
-        "key",
-        "model",
-        "steps",
-    )
 
     def __init__(self, model: Model, key: Any, calls: list[Call]) -> None:
         self.model = model

@@ -49,8 +49,6 @@ def check(history: History) -> list[str]:
 class _Transaction:
     """One transaction. ``reads`` has each key's list before the transaction, and ``appends`` its appends in order."""
 
-    __slots__ = ("appends", "committed", "number", "operation", "reads")
-
     def __init__(self, number: int, operation: Operation) -> None:
         self.number = number
         self.operation = operation

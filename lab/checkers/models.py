@@ -53,8 +53,6 @@ class Call:
     after ``began``.
     """
 
-    __slots__ = ("argument", "began", "code", "finished", "known", "operation", "owner", "seen")
-
     def __init__(
         self,
         operation: Operation,

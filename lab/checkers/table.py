@@ -46,8 +46,6 @@ class Report:
     It has a one-sentence ``summary``, readable ``details`` (or ""), and the same as an HTML ``page``.
     """
 
-    __slots__ = ("details", "outcome", "page", "summary")
-
     def __init__(self, outcome: Conclusion, summary: str, details: str = "", page: str | None = None) -> None:
         self.outcome: Conclusion = outcome
         self.summary = summary

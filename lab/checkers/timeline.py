@@ -38,8 +38,6 @@ class _Row:
     ``order`` is the call's position in the partial linearization, or 0. ``begin`` and ``end`` are columns.
     """
 
-    __slots__ = ("begin", "call", "end", "note", "order")
-
     def __init__(self, call: Call, order: int, note: str) -> None:
         self.call = call
         self.order = order

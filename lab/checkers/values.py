@@ -16,8 +16,6 @@ _SHOWN = 60
 class Marker:
     """A named value that is equal only to itself."""
 
-    __slots__ = ("text",)
-
     def __init__(self, text: str) -> None:
         self.text = text
 

@@ -225,8 +225,6 @@ class Znode(Model):
 class MultiStep:
     """One of several writes of a multi to the same path. Equivalent writes compare equal."""
 
-    __slots__ = ("call",)
-
     def __init__(self, call: Call) -> None:
         self.call = call
 

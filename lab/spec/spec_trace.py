@@ -34,8 +34,6 @@ from quorate.zookeeper.server.member import ZooKeeperMember
 class _Disk:
     """The state that is certainly on a member's disk."""
 
-    __slots__ = ("accepted_epoch", "current_epoch", "last", "proposers")
-
     def __init__(self, last: int, accepted_epoch: int, current_epoch: int) -> None:
         self.last = last
         self.accepted_epoch = accepted_epoch

@@ -38,8 +38,6 @@ class TlcResult:
     ``violated`` is the violated invariant or "", and ``counterexample`` has the printed states.
     """
 
-    __slots__ = ("counterexample", "depth", "distinct", "generated", "violated")
-
     def __init__(self, generated: int, distinct: int, depth: int, violated: str, counterexample: list[str]) -> None:
         self.generated = generated
         self.distinct = distinct

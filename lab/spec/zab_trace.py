@@ -51,8 +51,6 @@ class Verdict:
     Otherwise, ``line`` (from 0) is the step that no action explains, or after which the invariant ``violated`` fails.
     """
 
-    __slots__ = ("line", "step", "violated")
-
     def __init__(self, line: int, step: Step | None, violated: str) -> None:
         self.line = line
         self.step = step

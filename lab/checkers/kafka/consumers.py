@@ -13,8 +13,6 @@ from quorate.errors import UsageError
 class _Position:
     """A consumer's position in a partition. ``next`` is its next offset (None if unknown), and ``first`` its start."""
 
-    __slots__ = ("first", "next")
-
     def __init__(self, first: int | None) -> None:
         self.first = first
         self.next = first

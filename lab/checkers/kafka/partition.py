@@ -12,8 +12,6 @@ from quorate.errors import UsageError
 class Partition:
     """The combined view of all clients of one partition."""
 
-    __slots__ = ("deleted", "ends", "messages", "name", "offsets", "passed", "polled", "sends")
-
     def __init__(self, name: Any) -> None:
         self.name = name
         self.sends: dict[Any, Operation] = {}

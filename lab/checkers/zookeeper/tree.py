@@ -34,8 +34,6 @@ class InvalidTransactionError(Exception):
 class DataNode:
     """One node. ``creates`` counts all children that were ever created, which numbers sequential nodes."""
 
-    __slots__ = ("aversion", "children", "creates", "czxid", "data", "mzxid", "owner", "pzxid", "version")
-
     def __init__(self, data: bytes, zxid: int, owner: int) -> None:
         self.data = data
         self.czxid = self.mzxid = self.pzxid = zxid
@@ -159,8 +157,6 @@ class Tree:
 
 class _NodeSummary:
     """The fields of a node that determine the results of requests."""
-
-    __slots__ = ("children", "creates", "ephemeral", "version")
 
     def __init__(self, version: int, children: int, creates: int, ephemeral: bool) -> None:
         self.version = version

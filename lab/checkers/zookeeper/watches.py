@@ -82,8 +82,6 @@ def _zxid(change: tuple[int, str, str]) -> int:
 
 
 class _Watch:
-    __slots__ = ("disconnected", "operation", "since")
-
     def __init__(self, operation: Operation) -> None:
         self.operation = operation
         self.since = zxid_of(operation)

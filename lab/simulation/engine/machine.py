@@ -209,8 +209,6 @@ class Machine:
 
 
 class _Timer:
-    __slots__ = ("_callback", "_environment", "when")
-
     def __init__(self, environment: "SimulatedEnvironment", when: int, callback: Callable[[], None]) -> None:
         self._environment = environment
         self._callback: Callable[[], None] | None = callback
@@ -241,8 +239,6 @@ class _Timer:
 
 class SimulatedEnvironment:
     """An implementation of ``common.environment.Environment`` for one process on a machine."""
-
-    __slots__ = ("_clock", "_scheduler", "alive", "machine", "random")
 
     def __init__(self, machine: Machine, random: Random) -> None:
         self.machine = machine

@@ -47,8 +47,6 @@ class NetworkConditions:
         loss: the probability that a packet is lost.
     """
 
-    __slots__ = ("delay", "loss", "slowdown", "split")
-
     def __init__(self, delay: int, split: float, loss: float) -> None:
         self.delay = delay
         self.slowdown = 1
@@ -172,8 +170,6 @@ class Network:
 
 
 class _Listener:
-    __slots__ = ("_network", "accept", "environment", "port")
-
     def __init__(
         self, network: Network, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]
     ) -> None:
@@ -193,8 +189,6 @@ class _Listener:
 
 class _Attempt:
     """A connection attempt."""
-
-    __slots__ = ("_finished", "_network", "environment", "handler", "host", "port")
 
     def __init__(
         self, network: Network, environment: SimulatedEnvironment, host: str, port: int, handler: Handler
@@ -243,33 +237,6 @@ _FIN = b"fin"
 
 class ConnectionEnd:
     """One end of a connection. It implements ``common.environment.Connection`` for its process."""
-
-    __slots__ = (
-        "_draining",
-        "_handler",
-        "_in_flight",
-        "_inbox",
-        "_is_severed",
-        "_last_arrival",
-        "_network",
-        "_outstanding",
-        "_reading",
-        "_reason",
-        "_sending",
-        "_writing",
-        "connected",
-        "environment",
-        "finished",
-        "forge",
-        "formatter",
-        "held",
-        "local",
-        "machine",
-        "open",
-        "other",
-        "peer",
-        "process_dead",
-    )
 
     other: "ConnectionEnd"
 

@@ -20,8 +20,6 @@ _MILLION = 1_000_000
 class Scheduler:
     """The event queue. ``now`` is the virtual time, and ``events`` counts the calls made."""
 
-    __slots__ = ("_heap", "_issued", "events", "now")
-
     def __init__(self) -> None:
         self.now = 0
         self.events = 0
@@ -48,8 +46,6 @@ class Scheduler:
 
 class Clock:
     """A machine's monotonic clock, with its own origin, a drift in parts per million, and forward jumps."""
-
-    __slots__ = ("_base", "_drift", "_since")
 
     def __init__(self, offset: int = 0, drift_ppm: int = 0) -> None:
         self._base = offset
@@ -81,8 +77,6 @@ class RandomStream:
 
     It uses only ``Random.random``, whose values are the same in every Python version.
     """
-
-    __slots__ = ("_random",)
 
     def __init__(self, seed: int, name: str) -> None:
         self._random = Random(f"{seed}/{name}").random

@@ -53,8 +53,6 @@ class Event(NamedTuple):
 class Trace:
     """The digest of a run and, if ``keep`` is set, its events."""
 
-    __slots__ = ("_links", "digest", "events")
-
     def __init__(self, keep: bool) -> None:
         self.digest = 0
         self.events: list[Event] | None = [] if keep else None

@@ -43,8 +43,6 @@ _RETRIABLE: Final = _NOT_WRITTEN | {
 class _Batch:
     """A record batch. ``first`` is True if all earlier batches were acknowledged when it was last sent."""
 
-    __slots__ = ("data", "finished", "first", "in_flight", "number", "operations", "sequence", "tried")
-
     def __init__(self, data: bytes, operations: list[Operation], sequence: int, number: int) -> None:
         self.data = data
         self.number = number

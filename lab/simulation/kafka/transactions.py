@@ -42,8 +42,6 @@ _ABORTED: Final = frozenset((ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSAC
 class ProducerTransaction:
     """One transaction. ``committed`` says whether its messages must be visible, and is None if that is unknown."""
 
-    __slots__ = ("committed", "messages")
-
     def __init__(self) -> None:
         self.messages: dict[int, list[str]] = {}
         """The messages, by partition."""

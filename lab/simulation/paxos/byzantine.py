@@ -46,7 +46,7 @@ def forge(stream: RandomStream, host: Host, sent: Sequence[SentMessage]) -> Sent
     if mode == 0:
         return to, group, message
     if mode == 1:
-        numbers = [name for name in message.__slots__ if type(getattr(message, name)) is int]
+        numbers = [name for name in sorted(vars(message)) if type(getattr(message, name)) is int]
         name = stream.choice(numbers)
         changed = copy.copy(message)
         absurd = stream.choice(_ABSURD)

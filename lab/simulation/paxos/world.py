@@ -50,8 +50,6 @@ CONFLICT = "stopped by another history"
 class AcceptorPromises:
     """The state that a member has announced for one group, and must recover after a restart."""
 
-    __slots__ = ("accepted", "acceptor", "chosen", "durable", "promised")
-
     def __init__(self) -> None:
         self.promised = 0
         self.accepted = (0, 0)

@@ -15,8 +15,6 @@ from quorate.sentinel.monitor.monitor import Monitor
 class AnnouncedEpochs:
     """The highest epochs that one sentinel has announced."""
 
-    __slots__ = ("config", "current", "unsaved", "vote", "wiped")
-
     def __init__(self) -> None:
         self.current = self.config = self.vote = 0
         self.unsaved = False

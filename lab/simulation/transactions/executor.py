@@ -22,8 +22,6 @@ class PendingResult:
         exchange: shows the request and the response, if the run is traced.
     """
 
-    __slots__ = ("_listener", "_result", "exchange", "request", "server")
-
     def __init__(self, server: str = "", request: object = None) -> None:
         self.server = server
         self.request = request
@@ -55,8 +53,6 @@ class PendingResult:
 
 class FlowTask:
     """A running flow. See ``transactions.executors.blocking``."""
-
-    __slots__ = ("callback", "stack", "until", "wait")
 
     def __init__(self, flow: Flow[Any], until: int | None, callback: ResultCallback) -> None:
         self.stack: list[Flow[Any]] = [flow]

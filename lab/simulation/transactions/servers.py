@@ -39,10 +39,6 @@ class DatabaseTransaction:
         owner: the id of the connection that it is bound to, or 0.
     """
 
-    __slots__ = (
-        "effect", "failed", "kind", "lock", "lost", "name", "number", "owner", "releasing", "state", "witness", "wrote",
-    )  # fmt: skip
-
     def __init__(self, name: str, lock: str, owner: int) -> None:
         self.name = name
         self.lock = lock

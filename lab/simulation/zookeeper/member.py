@@ -21,8 +21,6 @@ def address_of(sid: int) -> str:
 class MemberPromises:
     """The state that a member has reported as durable, across all its incarnations. Recovery must find it."""
 
-    __slots__ = ("accepted_epoch", "active", "configurations", "current_epoch", "entries", "synced", "zxid")
-
     def __init__(self) -> None:
         self.zxid = 0
         """The last acknowledged entry. A truncation or a snapshot installation resets it."""

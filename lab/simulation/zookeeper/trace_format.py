@@ -84,8 +84,6 @@ FORMATTERS: Final = {
 class _Frames:
     """Splits a stream into frames with a four-byte length prefix."""
 
-    __slots__ = ("buffer",)
-
     def __init__(self) -> None:
         self.buffer = b""
 

@@ -21,8 +21,6 @@ ProbeCallback = Callable[[bytes, str], None]
 class PendingProbe:
     """A probe in flight: it connects, sends its request, and reads until the response is complete."""
 
-    __slots__ = ("addresses", "callback", "deadline", "host", "probe", "reason", "received", "sock")
-
     def __init__(
         self,
         host: str,

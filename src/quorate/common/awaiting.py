@@ -17,8 +17,6 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 class Calls:
     """The coroutines that an application has got from one transaction."""
 
-    __slots__ = ("_calls",)
-
     def __init__(self) -> None:
         self._calls: list[tuple[Coroutine[Any, Any, Any], str, bool]] = []
 

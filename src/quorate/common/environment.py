@@ -91,8 +91,6 @@ class Handler(Protocol):
 class BaseHandler:
     """A base class for a :class:`Handler` that ignores write backpressure, because it bounds its output itself."""
 
-    __slots__ = ()
-
     def writing_paused(self) -> None:
         """Do nothing."""
 

@@ -69,8 +69,6 @@ class Watchdog:
         pending: Returns one function per in-flight request, which fails that request unless it has been completed.
     """
 
-    __slots__ = ("__weakref__", "_again", "_env", "_pending", "_suspects")
-
     def __init__(self, env: Environment, pending: Callable[[], Iterable[Callable[[], None]]]) -> None:
         self._env = env
         self._pending = pending

@@ -37,7 +37,6 @@ class Regex:
         RegexError: The pattern is invalid or too large, or google-re2 is not installed.
     """
 
-    __slots__ = ("_fullmatch", "_search", "instructions")
     _search: Callable[[bytes], Any]
     _fullmatch: Callable[[bytes], Any]
     instructions: int

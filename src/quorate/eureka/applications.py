@@ -55,8 +55,6 @@ class Format(NamedTuple):
 class _EncodedInstance:
     """The cached encodings of an instance, valid while the instance and its node are unchanged."""
 
-    __slots__ = ("instance", "json", "node", "status", "xml")
-
     def __init__(self, instance: Instance, node: Node) -> None:
         self.instance = instance
         self.node = node

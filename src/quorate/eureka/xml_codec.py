@@ -52,8 +52,6 @@ def _encode_text(value: object) -> str:
 
 
 class _Element:
-    __slots__ = ("attributes", "children", "text")
-
     def __init__(self, attributes: dict[str, str]) -> None:
         self.attributes = attributes
         self.children: dict[str, Any] = {}

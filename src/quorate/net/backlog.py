@@ -40,8 +40,6 @@ class Client(Protocol):
 class Backlog:
     """The queue of expensive work, shared by all client ports of a process."""
 
-    __slots__ = ("_check_scheduled", "_env", "_resume_at", "_scheduled", "_stall_timeout", "_total", "_unread", "_work")
-
     def __init__(self, env: Environment, stall_timeout: int = _STALL_TIMEOUT) -> None:
         self._env = env
         self._stall_timeout = stall_timeout

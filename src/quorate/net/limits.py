@@ -13,8 +13,6 @@ _SHARE: Final = 7
 class AddressLimiter:
     """Counts connections by address."""
 
-    __slots__ = ("_counts", "limit")
-
     def __init__(self) -> None:
         self.limit = 0
         """The most connections of one address, or 0 for no fixed limit."""

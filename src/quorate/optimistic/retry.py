@@ -58,8 +58,6 @@ class Metrics:
             attempts.
     """
 
-    __slots__ = ("calls", "conflicts", "exhausted", "successes")
-
     def __init__(self) -> None:
         self.calls = 0
         self.conflicts = 0

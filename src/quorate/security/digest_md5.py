@@ -39,8 +39,6 @@ class Service(NamedTuple):
 class DigestServer:
     """The server side of one authentication. ``user`` is None until the client is authenticated."""
 
-    __slots__ = ("_nonce", "_service", "_step", "_users", "user")
-
     def __init__(self, service: Service, users: Mapping[str, str], secret: Callable[[int], bytes]) -> None:
         """Start an authentication.
 
@@ -104,8 +102,6 @@ class DigestClient:
         password: The user's password.
         secret: Returns secure random bytes for the nonce, like ``Environment.secret``.
     """
-
-    __slots__ = ("_cnonce", "_expected", "_password", "_service", "_user", "done")
 
     def __init__(self, service: Service, user: str, password: str, secret: Callable[[int], bytes]) -> None:
         self._service = service

@@ -73,8 +73,6 @@ class Gtid:
         term: The term of its coordinator, or "".
     """
 
-    __slots__ = ("began", "deadline", "space", "term", "text")
-
     def __init__(self, text: str, space: str, began: float, deadline: float, term: str = "") -> None:
         self.text = text
         self.space = space

@@ -29,8 +29,6 @@ Labels = tuple[tuple[str, str], ...]
 class Histogram:
     """A histogram, guarded by the metrics' lock. ``counts`` is not cumulative, and its last bucket is unbounded."""
 
-    __slots__ = ("counts", "sum")
-
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS) + 1)
         self.sum = 0.0

@@ -12,8 +12,6 @@ from quorate.transactions.engine import ACTIVE, TransactionState
 class EventSavepoint:
     """A savepoint in all Kafka branches of a transaction. Without a transaction, it is the beginning of any."""
 
-    __slots__ = ("_undo",)
-
     def __init__(self, txn: TransactionState | None = None) -> None:
         self._undo: dict[str, Callable[[], None]] = (
             {} if txn is None else {name: producer.mark() for name, producer in _producers(txn)}

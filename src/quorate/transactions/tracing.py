@@ -22,8 +22,6 @@ _SCOPE = "quorate.transactions"
 class Trace:
     """The span of one transaction, which is the current span between ``enter`` and ``leave``."""
 
-    __slots__ = ("_api", "_context", "_gtid", "_span", "_token", "_tracer")
-
     def __init__(self, api: Any, tracer: Any, gtid: str) -> None:
         self._api = api
         self._tracer = tracer
@@ -62,8 +60,6 @@ class Trace:
 
 class Span:
     """The span of one phase of one participant."""
-
-    __slots__ = ("_api", "_span")
 
     def __init__(self, api: Any, span: Any) -> None:
         self._api = api

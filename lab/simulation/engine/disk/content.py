@@ -19,8 +19,6 @@ _Undo = tuple[int, int, int, bytes, int, int]
 class VirtualFile:
     """A file whose content is ``data``, followed by zeros up to ``size``."""
 
-    __slots__ = ("data", "modified_ms", "size", "unsynced")
-
     def __init__(self) -> None:
         self.data = bytearray()
         self.size = 0

@@ -45,8 +45,6 @@ _STEPS: Final[dict[type, tuple[str, str]]] = {
 
 
 class _Submission:
-    __slots__ = ("done", "operations")
-
     def __init__(self, operations: Sequence[Operation], done: Done) -> None:
         self.operations = operations
         self.done = done
@@ -58,8 +56,6 @@ def _drop(call: Callable[[], None]) -> None:
 
 class _OpenFile:
     """An implementation of ``common.disk.File``."""
-
-    __slots__ = ("_disk", "_file", "_path")
 
     scarce = False
 

@@ -43,8 +43,6 @@ _RENAME: Final = 2
 class _JournalEntry:
     """A change to one directory, or to two for a rename across directories."""
 
-    __slots__ = ("file", "folders", "kind", "path", "target")
-
     def __init__(self, kind: int, path: str, target: str, file: VirtualFile) -> None:
         self.kind = kind
         self.path = path

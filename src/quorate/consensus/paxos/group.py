@@ -55,8 +55,6 @@ class Limits:
             means four times ``snapshot_bytes``.
     """
 
-    __slots__ = ("chunk_bytes", "held_bytes", "kept_bytes", "kept_entries", "snapshot_bytes", "snapshot_entries")
-
     def __init__(
         self,
         *,
@@ -107,8 +105,6 @@ class GroupHost(Protocol):
 
 class _Reads:
     """A batch of reads that were requested at ``request_time`` and wait together."""
-
-    __slots__ = ("keys", "request_time")
 
     def __init__(self, request_time: int, keys: list[Hashable]) -> None:
         self.request_time = request_time

@@ -24,8 +24,6 @@ ADDRESSES_MAX = 1024
 class PaxosMember:
     """A member. ``addresses`` maps names (``peer``, ``client``, ...) to "host:port"; the core does not use them."""
 
-    __slots__ = ("addresses", "sid")
-
     def __init__(self, sid: int, addresses: dict[str, str]) -> None:
         self.sid = sid
         self.addresses = addresses

@@ -12,7 +12,7 @@ def format_ballot(ballot: int) -> str:
 
 def describe(message: Message) -> str:
     """Return a message's name and fields, such as ``Accept ballot 2.1, index 7..8, decided 6``."""
-    fields = dict(zip(message.__slots__, message.fields(), strict=True))
+    fields = dict(sorted(vars(message).items()))
     fields.pop("previous", None)
     if fields.get("empty") is False:
         del fields["empty"]

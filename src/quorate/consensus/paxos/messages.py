@@ -27,19 +27,14 @@ def proposer_of(ballot: int) -> int:
 class Record:
     """The base class of these records. They compare by type and fields."""
 
-    __slots__: tuple[str, ...] = ()
-
-    def fields(self) -> tuple[Hashable, ...]:
-        return tuple(getattr(self, name) for name in self.__slots__)
-
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Record) and type(other) is type(self) and other.fields() == self.fields()
+        return type(other) is type(self) and vars(other) == vars(self)
 
     def __hash__(self) -> int:
-        return hash((type(self).__name__, self.fields()))
+        return hash((type(self), *vars(self).values()))
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({', '.join(f'{name}={getattr(self, name)!r}' for name in self.__slots__)})"
+        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in vars(self).items())})"
 
 
 class Kind(IntEnum):
@@ -60,8 +55,6 @@ class Kind(IntEnum):
 class PaxosEntry(Record):
     """One log entry: a ``Kind`` and its payload."""
 
-    __slots__ = ("kind", "payload")
-
     def __init__(self, kind: int, payload: bytes) -> None:
         self.kind = kind
         self.payload = payload
@@ -79,8 +72,6 @@ class Probe(Record):
     It changes no state, so a member that rejoins does not disrupt the leader.
     """
 
-    __slots__ = ("ballot",)
-
     def __init__(self, ballot: int) -> None:
         self.ballot = ballot
 
@@ -90,8 +81,6 @@ class ProbeReply(Record):
 
     ``promised`` is the greatest ballot that the sender has promised. ``empty`` is true if it has never accepted one.
     """
-
-    __slots__ = ("ballot", "empty", "granted", "promised")
 
     def __init__(self, ballot: int, granted: bool, promised: int, empty: bool = False) -> None:
         self.ballot = ballot
@@ -106,8 +95,6 @@ class Prepare(Record):
     It describes the sender's log, so that the Promise carries only the missing entries. ``released`` is the ballot of a
     leader that transferred its leadership to the sender and so released its lease, or 0.
     """
-
-    __slots__ = ("accepted", "ballot", "decided", "last", "released")
 
     def __init__(self, ballot: int, accepted: int, last: int, decided: int, released: int = 0) -> None:
         self.ballot = ballot
@@ -124,8 +111,6 @@ class Promise(Record):
     the first missing index means that the sender has the entries in between only as a snapshot. ``previous`` is the id
     of the term before ``first``.
     """
-
-    __slots__ = ("accepted", "ballot", "decided", "entries", "first", "last", "previous")
 
     def __init__(
         self, ballot: int, accepted: int, last: int, decided: int, first: int, entries: Entries, previous: int = 0
@@ -145,8 +130,6 @@ class AcceptSync(Record):
     ``previous`` is the id of the term before ``first``.
     """
 
-    __slots__ = ("ballot", "decided", "entries", "first", "previous")
-
     def __init__(self, ballot: int, first: int, entries: Entries, decided: int, previous: int = 0) -> None:
         self.ballot = ballot
         self.previous = previous
@@ -158,8 +141,6 @@ class AcceptSync(Record):
 class Accept(Record):
     """Phase 2a for ``entries``, starting at ``first``. It also carries ``decided`` for the learners."""
 
-    __slots__ = ("ballot", "decided", "entries", "first")
-
     def __init__(self, ballot: int, first: int, entries: Entries, decided: int) -> None:
         self.ballot = ballot
         self.first = first
@@ -170,8 +151,6 @@ class Accept(Record):
 class Accepted(Record):
     """Phase 2b: the sender's log is durable up to ``last`` in this ballot."""
 
-    __slots__ = ("ballot", "last")
-
     def __init__(self, ballot: int, last: int) -> None:
         self.ballot = ballot
         self.last = last
@@ -179,8 +158,6 @@ class Accepted(Record):
 
 class Heartbeat(Record):
     """A sign that the proposer is still the leader. ``number`` counts its heartbeats."""
-
-    __slots__ = ("ballot", "decided", "number")
 
     def __init__(self, ballot: int, number: int, decided: int) -> None:
         self.ballot = ballot
@@ -191,8 +168,6 @@ class Heartbeat(Record):
 class HeartbeatReply(Record):
     """A confirmation that the sender has promised no ballot greater than ``ballot``."""
 
-    __slots__ = ("ballot", "number")
-
     def __init__(self, ballot: int, number: int) -> None:
         self.ballot = ballot
         self.number = number
@@ -200,8 +175,6 @@ class HeartbeatReply(Record):
 
 class Behind(Record):
     """A notice that the receiver must download a snapshot: it lacks entries up to ``base``, which are trimmed."""
-
-    __slots__ = ("ballot", "base")
 
     def __init__(self, ballot: int, base: int) -> None:
         self.ballot = ballot
@@ -211,8 +184,6 @@ class Behind(Record):
 class Lead(Record):
     """A leadership transfer. The proposer of ``ballot`` has stopped serving, and the receiver has its whole log."""
 
-    __slots__ = ("ballot",)
-
     def __init__(self, ballot: int) -> None:
         self.ballot = ballot
 
@@ -220,16 +191,12 @@ class Lead(Record):
 class ReadRequest(Record):
     """A request for the index at which a read that arrived earlier may be served. The sender picks ``number``."""
 
-    __slots__ = ("number",)
-
     def __init__(self, number: int) -> None:
         self.number = number
 
 
 class ReadReply(Record):
     """The reply to a ReadRequest. ``index`` is -1 if the sender is not the leader."""
-
-    __slots__ = ("index", "number")
 
     def __init__(self, number: int, index: int) -> None:
         self.number = number
@@ -242,8 +209,6 @@ class Nack(Record):
     If ``promised`` is not greater than ``ballot``, the sender will promise ``ballot`` when the Prepare is repeated
     later.
     """
-
-    __slots__ = ("ballot", "promised")
 
     def __init__(self, ballot: int, promised: int) -> None:
         self.ballot = ballot
@@ -274,8 +239,6 @@ Message = (
 class StorePromise(Record):
     """Store the promised ballot."""
 
-    __slots__ = ("ballot", "token")
-
     def __init__(self, ballot: int, token: int) -> None:
         self.ballot = ballot
         self.token = token
@@ -287,8 +250,6 @@ class AdoptLog(Record):
     The write must be atomic, because the replaced entries may have been chosen with this member's vote.
     """
 
-    __slots__ = ("ballot", "entries", "first", "token")
-
     def __init__(self, ballot: int, first: int, entries: Entries, token: int) -> None:
         self.ballot = ballot
         self.first = first
@@ -299,8 +260,6 @@ class AdoptLog(Record):
 class AppendLog(Record):
     """Append ``entries`` in the ballot in which the log was adopted. A crash may leave a prefix of them."""
 
-    __slots__ = ("entries", "token")
-
     def __init__(self, entries: Entries, token: int) -> None:
         self.entries = entries
         self.token = token
@@ -309,8 +268,6 @@ class AppendLog(Record):
 class Install(Record):
     """Record that a durable snapshot covers all entries up to ``index``. Later entries are kept."""
 
-    __slots__ = ("index", "token")
-
     def __init__(self, index: int, token: int) -> None:
         self.index = index
         self.token = token
@@ -318,8 +275,6 @@ class Install(Record):
 
 class StoreDecided(Record):
     """Store the index up to which the log is chosen. The driver adds this write, and nothing waits for it."""
-
-    __slots__ = ("index", "token")
 
     def __init__(self, index: int) -> None:
         self.index = index
@@ -335,8 +290,6 @@ Write = StorePromise | AdoptLog | AppendLog | Install | StoreDecided
 class Chosen(Record):
     """The ``entries`` starting at index ``first`` are chosen and may be applied."""
 
-    __slots__ = ("entries", "first")
-
     def __init__(self, first: int, entries: Entries) -> None:
         self.first = first
         self.entries = entries
@@ -349,8 +302,6 @@ class LeaderChange(Record):
     accept commands and reads.
     """
 
-    __slots__ = ("ballot", "leader", "ready")
-
     def __init__(self, leader: int, ballot: int, ready: bool) -> None:
         self.leader = leader
         self.ballot = ballot
@@ -360,8 +311,6 @@ class LeaderChange(Record):
 class ReadReady(Record):
     """The read with this key may be served once all entries up to ``index`` are applied."""
 
-    __slots__ = ("index", "key")
-
     def __init__(self, key: Hashable, index: int) -> None:
         self.key = key
         self.index = index
@@ -370,16 +319,12 @@ class ReadReady(Record):
 class ReadFailed(Record):
     """The read with this key failed because the leader was lost. It should be retried elsewhere."""
 
-    __slots__ = ("key",)
-
     def __init__(self, key: Hashable) -> None:
         self.key = key
 
 
 class Lagging(Record):
     """Member ``source`` has the missing entries only as a snapshot. Download it, then call ``PaxosPeer.installed``."""
-
-    __slots__ = ("source",)
 
     def __init__(self, source: int) -> None:
         self.source = source

@@ -68,8 +68,6 @@ _STABLE_TIMEOUTS = 32
 class _RemoteRead(Record):
     """The key of a read that another member requested."""
 
-    __slots__ = ("number", "sid")
-
     def __init__(self, sid: int, number: int) -> None:
         self.sid = sid
         self.number = number
@@ -77,8 +75,6 @@ class _RemoteRead(Record):
 
 class PaxosOutput:
     """The output of the core since the last drain. ``messages`` is keyed by the receiver's sid."""
-
-    __slots__ = ("events", "messages", "writes")
 
     def __init__(self, writes: list[Write], events: list[Event], messages: dict[int, list[Message]]) -> None:
         self.writes = writes

@@ -22,8 +22,6 @@ _LAG_MAX = 8
 class Reconfiguration:
     """The addition (``adding``) or removal of one member. A new member has ``timeout`` nanoseconds to catch up."""
 
-    __slots__ = ("_round_start", "_round_target", "_timeout", "adding", "callbacks", "deadline", "member", "proposed")
-
     def __init__(self, member: PaxosMember, adding: bool, now: int, timeout: int, ended: ChangeCallback) -> None:
         self.member = member
         self.adding = adding

@@ -31,8 +31,6 @@ class ChangeRequest:
     Only ADD uses the member's addresses. ``timeout`` is the time in nanoseconds that a new member has to catch up.
     """
 
-    __slots__ = ("action", "member", "timeout")
-
     def __init__(self, action: int, member: PaxosMember, timeout: int) -> None:
         self.action = action
         self.member = member

@@ -111,5 +111,4 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
 
 
 def _numbers(message: Message) -> str:
-    named = [(name, getattr(message, name)) for name in message.__slots__]
-    return ", ".join(f"{name} {value}" for name, value in named if isinstance(value, int))
+    return ", ".join(f"{name} {value}" for name, value in sorted(vars(message).items()) if isinstance(value, int))

@@ -29,7 +29,6 @@ Only the votes of the active configuration count. The voters of a pending one ge
 leader needs them to establish its epoch. Apache ignores older rounds, so the voters also move to their round.
 """
 
-
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import Notification, State, Vote
@@ -46,8 +45,6 @@ _PROMPT = -2
 
 class _Ballot:
     """A received vote, with the sender's round and state."""
-
-    __slots__ = ("round", "state", "version", "vote")
 
     def __init__(self, notification: Notification) -> None:
         self.vote = notification.vote

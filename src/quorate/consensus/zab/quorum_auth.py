@@ -41,8 +41,6 @@ class QuorumSasl(NamedTuple):
 class IncomingLogin:
     """The server side of a login (SaslQuorumAuthServer)."""
 
-    __slots__ = ("_acceptor", "_begun", "_buffer", "_sasl")
-
     def __init__(self, sasl: QuorumSasl, secret: Callable[[int], bytes]) -> None:
         self._sasl = sasl
         self._acceptor = DigestServer(_SERVICE, sasl.users, secret)
@@ -90,8 +88,6 @@ class IncomingLogin:
 
 class OutgoingLogin:
     """The client side of a login (SaslQuorumAuthLearner)."""
-
-    __slots__ = ("_buffer", "_caller")
 
     def __init__(self, login: tuple[str, str], secret: Callable[[int], bytes], connection: Connection) -> None:
         self._caller = DigestClient(_SERVICE, *login, secret)

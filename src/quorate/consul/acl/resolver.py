@@ -49,8 +49,6 @@ _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 class Authorizer:
     """The permissions of one token. ``kind`` is a resource type of ``rules``, and ``name`` is a resource's name."""
 
-    __slots__ = ("__weakref__", "_rules", "expires_ms", "name", "secret", "text")
-
     def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None, text: str = "") -> None:
         """Create an authorizer. ``rules`` is None if everything is allowed, and ``text`` is the rules' source."""
         self.name = name

@@ -27,8 +27,6 @@ _LEADER: Final = "/v1/status/leader"
 
 
 class _Call:
-    __slots__ = ("attempts", "cancel", "deadline", "grace", "repeatable", "request", "respond", "server", "wait_until")
-
     def __init__(self, request: Request, respond: Callable[[Response], None], repeatable: bool, grace: int) -> None:
         self.request = request
         self.respond = respond

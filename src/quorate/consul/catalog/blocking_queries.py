@@ -27,8 +27,6 @@ Preparation = Callable[[], Iterator[None] | None]
 class CatalogQuery(BlockingQuery):
     """A blocking query that waits for a change of one of the ``topics``."""
 
-    __slots__ = ("_backend", "_topics")
-
     def __init__(
         self, backend: CatalogBackend, request: Request, topics: Sequence[Topic], reader: Callable[[], QueryResult]
     ) -> None:
@@ -76,8 +74,6 @@ class SharedQuery:
         reader: Reads the list.
         parts: Prepares a large body in time slices.
     """
-
-    __slots__ = ("_waiting", "backend", "parts", "reader", "topics")
 
     def __init__(
         self, backend: CatalogBackend, topics: Sequence[Topic], reader: ListReader, parts: Preparation = lambda: None
@@ -142,8 +138,6 @@ def read_list(
 
 
 class _ListQuery(CatalogQuery):
-    __slots__ = ("_acl_filter", "_extra", "_request", "_shared")
-
     def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
         backend = shared.backend
         super().__init__(backend, request, (), _nothing)

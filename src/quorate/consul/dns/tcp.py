@@ -36,19 +36,6 @@ class DnsTcpServer:
 class _DnsConnection:
     """The ``environment.Handler`` of one connection."""
 
-    __slots__ = (
-        "_connection",
-        "_data",
-        "_handling",
-        "_host",
-        "_last_query",
-        "_paused",
-        "_scheduled",
-        "_server",
-        "_timer",
-        "_waiting",
-    )
-
     def __init__(self, server: DnsTcpServer) -> None:
         self._server = server
         self._connection: Connection | None = None

@@ -25,20 +25,6 @@ class BlockingQuery:
     A subclass implements ``watch`` and ``unwatch`` for its data.
     """
 
-    __slots__ = (
-        "_backlog",
-        "_barrier",
-        "_current",
-        "_env",
-        "_index",
-        "_pending",
-        "_staleness",
-        "_timer",
-        "_watching",
-        "finished",
-        "reader",
-    )
-
     def __init__(
         self,
         env: Environment,
@@ -183,8 +169,6 @@ class BlockingQuery:
 
 class ConstantQuery(BlockingQuery):
     """A query for a result that never changes, at index 1. It blocks, so that a client's watch does not spin."""
-
-    __slots__ = ()
 
     def __init__(self, env: Environment, request: Request, response: Response) -> None:
         super().__init__(env, request, lambda: (1, lambda: response))

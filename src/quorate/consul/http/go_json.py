@@ -17,8 +17,6 @@ class Fields:
     ``error_prefix`` starts each error text, and ``type_name`` is the name of the Go struct in it.
     """
 
-    __slots__ = ("_error_prefix", "_original", "_type_name", "_values")
-
     def __init__(self, values: dict[str, Any], error_prefix: str, type_name: str = "") -> None:
         self._original = values
         self._values = {name.lower(): value for name, value in values.items()}

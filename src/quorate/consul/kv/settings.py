@@ -22,8 +22,6 @@ SIZE_DEFAULT = 512 << 10
 class ConsulSettings:
     """The parsed table. ``session_ttl_min`` is in nanoseconds, and 0 selects the default."""
 
-    __slots__ = ("http_max_conns_per_client", "kv_max_value_size", "session_ttl_min", "txn_max_req_len")
-
     def __init__(
         self,
         session_ttl_min: int = 0,

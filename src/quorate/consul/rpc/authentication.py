@@ -60,8 +60,6 @@ class _KeyedEnvironment(DelegatingEnvironment):
 class _Gate:
     """Runs the handshake, then passes all events to the handler from ``admit``. Otherwise it calls ``failed``."""
 
-    __slots__ = ("_admit", "_connection", "_env", "_failed", "_handler", "_handshake", "_reason", "_timeout", "_timer")
-
     def __init__(
         self,
         env: Environment,

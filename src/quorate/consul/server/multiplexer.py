@@ -91,8 +91,6 @@ class _Listener:
 class _Outgoing:
     """Writes the header, and passes all events to ``handler``."""
 
-    __slots__ = ("_handler", "_header")
-
     def __init__(self, header: bytes, handler: Handler) -> None:
         self._header = header
         self._handler = handler
@@ -117,7 +115,6 @@ class _Outgoing:
 class _Incoming:
     """Reads the header, then passes all events to the handler of the listener that it names."""
 
-    __slots__ = ("_buffer", "_connection", "_env", "_handler", "_listeners", "_timer")
     _connection: Connection
     _timer: Timer
 

@@ -108,8 +108,6 @@ class ListOffsetsApis:
 class _PendingResponse:
     """Collects the results of one ListOffsets request, which arrive in any order."""
 
-    __slots__ = ("_request", "missing", "topics")
-
     def __init__(self, request: Request) -> None:
         self._request = request
         self.topics: list[Message] = []

@@ -53,8 +53,6 @@ then, so the program gets the error. Without this limit, Quorate would often be 
 class _CachedPartitions:
     """The encoded partitions of one topic by listener and API version, and the states that they show."""
 
-    __slots__ = ("encoded", "states")
-
     def __init__(self, states: list[PartitionState]) -> None:
         self.states = states
         self.encoded: dict[tuple[str, int], EncodedArray] = {}

@@ -4,8 +4,6 @@
 class ReplicationSettings:
     """The replication settings of one topic: its ``min.insync.replicas``, and the two below."""
 
-    __slots__ = ("lag_time", "min_insync_replicas", "unclean")
-
     def __init__(self, min_insync_replicas: int = 1, lag_time: int = 30_000_000_000, unclean: bool = False) -> None:
         self.unclean = unclean
         """The topic's ``unclean.leader.election.enable``."""

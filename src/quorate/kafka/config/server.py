@@ -44,8 +44,6 @@ class Listener:
         advertised: The host and port that are given to clients, or None if they are the bound ones.
     """
 
-    __slots__ = ("advertised", "host", "name", "port", "protocol")
-
     def __init__(
         self, name: str, host: str, port: int, protocol: str = PLAINTEXT, advertised: tuple[str, int] | None = None
     ) -> None:

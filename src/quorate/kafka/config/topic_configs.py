@@ -14,8 +14,6 @@ from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataI
 class TopicSettings:
     """The settings for a topic's logs and for its replicas."""
 
-    __slots__ = ("log", "replication")
-
     def __init__(self, log: LogConfig, replication: ReplicationSettings) -> None:
         self.log = log
         self.replication = replication

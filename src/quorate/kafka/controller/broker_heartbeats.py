@@ -25,8 +25,6 @@ class BrokerSession:
     metadata offset of the last heartbeat, or -1.
     """
 
-    __slots__ = ("deadline", "dropped", "offset")
-
     def __init__(self, deadline: int, offset: int = -1) -> None:
         self.offset = offset
         self.deadline = deadline

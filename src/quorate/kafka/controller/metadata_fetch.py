@@ -40,8 +40,6 @@ _NOT_REPORTED = -2
 
 
 class _DelayedFetch:
-    __slots__ = ("offset", "positions", "request", "timer")
-
     def __init__(self, request: Request, offset: int, positions: list[MetadataPosition]) -> None:
         self.request = request
         self.positions = positions

@@ -106,8 +106,6 @@ def change(
 
 
 class _Target:
-    __slots__ = ("adding", "elr", "isr", "removing", "replicas")
-
     def __init__(
         self,
         old: PartitionState,

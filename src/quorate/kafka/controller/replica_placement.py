@@ -19,8 +19,6 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 class _BrokerList:
     """A round-robin list of brokers. Each is used once per partition, and the next partition starts one further."""
 
-    __slots__ = ("_brokers", "_offset", "_round", "_taken")
-
     def __init__(self) -> None:
         self._brokers: list[int] = []
         self._offset = 0
@@ -52,8 +50,6 @@ class _BrokerList:
 
 
 class _Rack:
-    __slots__ = ("fenced", "unfenced")
-
     def __init__(self) -> None:
         self.fenced = _BrokerList()
         self.unfenced = _BrokerList()

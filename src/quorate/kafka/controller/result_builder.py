@@ -40,8 +40,6 @@ class ResultBuilder:
     this run handles. ``wall_ms`` is the wall-clock time in milliseconds.
     """
 
-    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records", "sweep_max", "wall_ms")
-
     def __init__(
         self,
         image: MetadataImage,

@@ -55,8 +55,6 @@ PENDING_MAX = 10_000
 class _Batch:
     """A proposed entry, its records, and the callbacks that wait for its commit."""
 
-    __slots__ = ("callbacks", "payload", "records")
-
     def __init__(self, payload: bytes, records: list[MetadataRecord], callbacks: list[Callable[[bool], None]]) -> None:
         self.payload = payload
         self.records = records
@@ -592,8 +590,6 @@ def replay_entry(image: MetadataImage, payload: bytes) -> None:
 
 class _Read:
     """The key of a linearizable read, which confirms that this member's state is current."""
-
-    __slots__ = ("on_commit",)
 
     def __init__(self, on_commit: Callable[[bool], None]) -> None:
         self.on_commit = on_commit

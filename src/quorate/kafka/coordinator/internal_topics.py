@@ -24,8 +24,6 @@ def partition_of(key: str, partitions: int) -> int:
 class InternalTopic:
     """A topic in which a coordinator keeps its state. It is created on first use."""
 
-    __slots__ = ("configs", "name", "partitions", "replication_factor")
-
     def __init__(self, name: str, partitions: int, replication_factor: int, segment_bytes: int, **configs: str) -> None:
         """Describe the topic. ``configs`` are additional topic configs, with ``_`` in place of ``.``."""
         self.name = name

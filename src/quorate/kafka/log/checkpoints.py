@@ -18,8 +18,6 @@ AWAIT_SYNCS = Remove(TEMPORARY)
 class CheckpointFile:
     """A file that is replaced through a temporary file. Saves during a write are coalesced into the newest one."""
 
-    __slots__ = ("_newest", "_next", "_path", "_run", "_superseded", "_volume", "_waiting", "_writing")
-
     def __init__(self, volume: Volume, path: str, run: Callable[[Steps], object] | None = None) -> None:
         """Create the writer. ``run`` starts the task that writes the file, and defaults to ``volume.run``."""
         self._volume = volume

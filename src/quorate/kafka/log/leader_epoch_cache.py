@@ -10,8 +10,6 @@ class LeaderEpochCache:
     missing epochs in the batches that it reads.
     """
 
-    __slots__ = ("_epochs", "_starts", "latest", "saved")
-
     def __init__(self, entries: list[tuple[int, int]] | None = None) -> None:
         self._epochs = [epoch for epoch, _ in entries or ()]
         self._starts = [start for _, start in entries or ()]

@@ -21,8 +21,6 @@ class MetaProperties:
     it; ``node_id`` may then be -1 for unknown. ``changed`` says that the file must be replaced with this identity.
     """
 
-    __slots__ = ("changed", "cluster_id", "directory_id", "node_id", "version")
-
     def __init__(self, node_id: int, cluster_id: str, directory_id: bytes, version: int = 1) -> None:
         self.node_id = node_id
         self.cluster_id = cluster_id

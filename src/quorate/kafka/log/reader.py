@@ -41,8 +41,6 @@ class FileSlice:
     If ``length`` is 0, the slice is empty, and ``file`` must not be used.
     """
 
-    __slots__ = ("end", "file", "length", "position")
-
     def __init__(self, file: File, position: int, length: int, end: int = -1) -> None:
         self.end = end
         self.file = file

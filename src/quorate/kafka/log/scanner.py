@@ -40,22 +40,6 @@ class SegmentScanner:
     batch is damage.
     """
 
-    __slots__ = (
-        "_volume",
-        "at",
-        "batch",
-        "chunk",
-        "data",
-        "dense_from",
-        "end",
-        "epochs",
-        "limit",
-        "next_offset",
-        "path",
-        "position",
-        "written_from",
-    )
-
     def __init__(self, volume: Volume, segment: LogSegment, end: int | None = None, limit: int | None = None) -> None:
         self._volume = volume
         self.path = segment.path

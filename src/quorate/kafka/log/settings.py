@@ -16,34 +16,6 @@ class LogConfig:
     ``retention_ms`` and ``retention_bytes`` are -1 for no limit.
     """
 
-    __slots__ = (
-        "codec",
-        "compact",
-        "compression_level",
-        "delete",
-        "delete_retention_ms",
-        "file_delete_delay_ms",
-        "flush_messages",
-        "flush_ms",
-        "index_interval_bytes",
-        "known",
-        "log_append_time",
-        "max_compaction_lag_ms",
-        "max_decompressed_message_bytes",
-        "max_message_bytes",
-        "message_timestamp_after_max_ms",
-        "message_timestamp_before_max_ms",
-        "min_cleanable_dirty_ratio",
-        "min_compaction_lag_ms",
-        "reads_records",
-        "retention_bytes",
-        "retention_ms",
-        "segment_bytes",
-        "segment_index_bytes",
-        "segment_jitter_ms",
-        "segment_ms",
-    )
-
     def __init__(self, values: Mapping[str, Any] | None = None, known: bool = True) -> None:
         """Take parsed values by Kafka's names. Missing ones get Kafka's defaults, and unknown ones are ignored."""
         self.known = known

@@ -18,8 +18,6 @@ from quorate.kafka.protocol.batches import BatchHeader, cursor_error, open_curso
 class TimestampAndOffset:
     """The result of a timestamp search. The timestamp is in ms. All fields are -1 if no record was found."""
 
-    __slots__ = ("leader_epoch", "offset", "timestamp")
-
     def __init__(self, offset: int, timestamp: int, leader_epoch: int) -> None:
         self.offset = offset
         self.timestamp = timestamp

@@ -24,8 +24,6 @@ NO_LEADER = -1
 class Endpoint:
     """The address of a broker's listener. ``protocol`` is PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL."""
 
-    __slots__ = ("host", "port", "protocol")
-
     def __init__(self, host: str, port: int, protocol: str = "PLAINTEXT") -> None:
         self.host = host
         self.port = port
@@ -44,19 +42,6 @@ class BrokerRegistration:
         listeners: The endpoints by listener name, without the controller listeners.
         directories: The ids (16 bytes each) of the broker's online log directories.
     """
-
-    __slots__ = (
-        "cordoned",
-        "directories",
-        "epoch",
-        "features",
-        "fenced",
-        "id",
-        "incarnation",
-        "listeners",
-        "rack",
-        "shutting_down",
-    )
 
     def __init__(
         self,
@@ -103,8 +88,6 @@ class BrokerRegistration:
 class TopicImage:
     """A topic. ``id`` has 16 bytes and is never reused. ``partitions`` is indexed by partition number."""
 
-    __slots__ = ("id", "name", "partitions")
-
     def __init__(self, name: str, id: bytes, partitions: list[PartitionState]) -> None:
         self.name = name
         self.id = id
@@ -118,24 +101,6 @@ def folded_name(topic: str) -> str:
 
 class MetadataImage:
     """The cluster's metadata."""
-
-    __slots__ = (
-        "acls",
-        "brokers",
-        "cluster_id",
-        "configs",
-        "features",
-        "features_epoch",
-        "kraft_epoch",
-        "kraft_offset",
-        "next_producer_id",
-        "offset",
-        "quotas",
-        "scram",
-        "similar_names",
-        "topic_ids",
-        "topics",
-    )
 
     def __init__(self, cluster_id: str) -> None:
         self.cluster_id = cluster_id
@@ -191,8 +156,7 @@ class MetadataImage:
 
     def replace_with(self, other: "MetadataImage") -> None:
         """Take over the contents of ``other``, which must not be used afterwards."""
-        for name in self.__slots__:
-            setattr(self, name, getattr(other, name))
+        vars(self).update(vars(other))
 
     def partition(self, topic: str, partition: int) -> PartitionState | None:
         found = self.topics.get(topic)
@@ -213,8 +177,6 @@ class MetadataDelta:
 
     If ``is_snapshot`` is set, a snapshot has replaced the image, and the other fields are not filled in.
     """
-
-    __slots__ = ("acls", "brokers", "configs", "deleted", "features", "is_snapshot", "quotas", "scram", "topics")
 
     def __init__(self) -> None:
         self.is_snapshot = False

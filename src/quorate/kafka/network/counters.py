@@ -38,8 +38,6 @@ They mean that the client must use another leader, or has sent something that no
 class RequestTimes:
     """The latencies of one kind of request, from arrival to response, in nanoseconds."""
 
-    __slots__ = ("count", "recent", "total")
-
     def __init__(self) -> None:
         self.count = 0
         self.total = 0
@@ -48,18 +46,6 @@ class RequestTimes:
 
 class BrokerTopicMetrics:
     """The counters of one topic, or of all topics. As in Kafka, a request counts once for each of its partitions."""
-
-    __slots__ = (
-        "bytes_in",
-        "bytes_out",
-        "failed_fetches",
-        "failed_produces",
-        "fetches",
-        "messages_in",
-        "produces",
-        "replicated_in",
-        "replicated_out",
-    )
 
     def __init__(self) -> None:
         self.bytes_in = 0
@@ -75,8 +61,8 @@ class BrokerTopicMetrics:
         self.replicated_out = 0
 
     def add(self, other: "BrokerTopicMetrics") -> None:
-        for name in self.__slots__:
-            setattr(self, name, getattr(self, name) + getattr(other, name))
+        for name, count in vars(other).items():
+            setattr(self, name, getattr(self, name) + count)
 
 
 class BrokerTopicStats:

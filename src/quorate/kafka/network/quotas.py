@@ -25,8 +25,6 @@ _CLIENTS_MAX: Final = 10_000
 class _Rate:
     """A measured rate and its ``limit`` in bytes per second. Each window is a pair of start time and bytes."""
 
-    __slots__ = ("limit", "windows")
-
     def __init__(self, limit: float) -> None:
         self.limit = limit
         self.windows: deque[list[int]] = deque()

@@ -58,8 +58,6 @@ It raises PermissionError if the authentication fails.
 class _Session:
     """The SASL state of one connection. Times are in nanoseconds."""
 
-    __slots__ = ("exchange", "expires_at", "mechanism", "principal", "renewable_at")
-
     def __init__(self, mechanism: str) -> None:
         self.mechanism = mechanism
         self.exchange: ServerExchange | None = None

@@ -93,8 +93,6 @@ class WatchedHandler:
     A completed handshake proves nothing: with TLS 1.3, a server refuses the client's certificate only after it.
     """
 
-    __slots__ = ("_failed", "_handler", "_responded", "writing_paused", "writing_resumed")
-
     def __init__(self, handler: Handler, failed: Callable[[str], None]) -> None:
         self._handler = handler
         self._failed = failed

@@ -41,8 +41,6 @@ _I32: Final = Struct(">i")
 class EncodedArray:
     """An array of structures that is already encoded. A message can have it in place of the list."""
 
-    __slots__ = ("count", "data")
-
     def __init__(self, count: int, data: bytes) -> None:
         self.count = count
         self.data = data

@@ -29,8 +29,6 @@ class Field:
         default: The default value. A mutable one must be copied for each use (``default_code``).
     """
 
-    __slots__ = ("array", "default", "fields", "first", "ignorable", "last", "name", "null_from", "tag", "type")
-
     def __init__(self, line: str) -> None:
         match = _FIELD.fullmatch(line)
         assert match is not None, line
@@ -82,8 +80,6 @@ class Field:
 
 class Schema:
     """The schema of a message. ``key`` is the record type in the metadata log, or -1 for other messages."""
-
-    __slots__ = ("fields", "first", "flexible", "key", "last", "name")
 
     def __init__(self, text: str) -> None:
         head, *lines = text.split("\n")

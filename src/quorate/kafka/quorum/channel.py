@@ -26,8 +26,6 @@ _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_
 class _Call:
     """One request. ``sent`` is true while it is in flight, and ``done`` once it has a response or has timed out."""
 
-    __slots__ = ("api", "callback", "done", "message", "sent", "timer")
-
     def __init__(self, api: Api, message: Message, callback: ResponseCallback) -> None:
         self.api = api
         self.message = message

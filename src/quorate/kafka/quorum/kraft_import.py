@@ -40,8 +40,6 @@ class KraftMetadata:
     ``epoch`` and ``end`` say where its log ends. The most advanced copy has all committed records.
     """
 
-    __slots__ = ("end", "epoch", "image", "voters")
-
     def __init__(self, image: MetadataImage) -> None:
         self.image = image
         self.epoch = 0

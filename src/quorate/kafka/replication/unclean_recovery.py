@@ -29,8 +29,6 @@ def _rank(epoch: int, end: int) -> tuple[bool, bool, int, int]:
 class UncleanRecovery:
     """The state of a leader epoch in which this broker is elected, but does not serve yet."""
 
-    __slots__ = ("_broker", "_deadline", "_ends")
-
     def __init__(self, now: int, broker: int) -> None:
         self._broker = broker
         self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT

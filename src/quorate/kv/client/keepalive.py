@@ -31,8 +31,6 @@ class TrackedLease:
         on_lost: Called once when it is lost, unless it was untracked before.
     """
 
-    __slots__ = ("id", "on_lost", "ttl", "until")
-
     def __init__(self, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
         self.id = id_
         self.ttl = ttl

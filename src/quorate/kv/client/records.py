@@ -46,8 +46,6 @@ class Item:
         flags: The 64-bit flags that Consul's API stores with the key.
     """
 
-    __slots__ = ("created", "flags", "key", "lease", "modified", "value", "version")
-
     def __init__(self, item: StoredItem) -> None:
         self.key = item.key.decode("utf-8", "surrogateescape")
         self.value = item.value
@@ -70,8 +68,6 @@ class Event:
         item: The item after the change, or None for a deletion.
     """
 
-    __slots__ = ("item", "key", "revision")
-
     def __init__(self, item: StoredItem) -> None:
         self.key = item.key.decode("utf-8", "surrogateescape")
         self.revision = item.modified
@@ -90,8 +86,6 @@ class Page:
         revision: The store's revision at the time of the read.
     """
 
-    __slots__ = ("items", "next", "revision")
-
     def __init__(self, items: list[Item], following: bytes, revision: int) -> None:
         self.items = items
         self.next = following
@@ -106,8 +100,6 @@ class Committed:
         versions: A number for each write: the key's new version for a put, or the number of deleted keys for a
             deletion.
     """
-
-    __slots__ = ("revision", "versions")
 
     def __init__(self, revision: int, versions: list[int]) -> None:
         self.revision = revision
@@ -124,8 +116,6 @@ class PreparedIntent:
         id: ``<transaction>/<participant>``.
         deadline: The transaction's deadline, in seconds since the Unix epoch.
     """
-
-    __slots__ = ("deadline", "id")
 
     def __init__(self, locker: Locker) -> None:
         self.id = locker.id.decode("utf-8", "surrogateescape")

@@ -47,8 +47,6 @@ def register_prefix_of(prefix: str, participant: str) -> str:
 class DecisionKeys:
     """The keys of a transaction's decision record and of its space's horizon."""
 
-    __slots__ = ("horizon", "key", "settled")
-
     def __init__(self, prefix: str, gtid: str) -> None:
         self.key = key_of(prefix, gtid).encode()
         self.settled = settled_key_of(prefix, gtid).encode()

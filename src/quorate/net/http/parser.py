@@ -40,8 +40,6 @@ class RequestParser:
     It rejects a body of more than ``max_body`` bytes unless ``on_oversize`` accepts it.
     """
 
-    __slots__ = ("_body", "_chunks", "_connection", "_h11", "_max_body", "_on_oversize", "_request")
-
     def __init__(self, connection: Connection, max_body: int, on_oversize: OversizeHandler | None) -> None:
         self._connection = connection
         self._max_body = max_body

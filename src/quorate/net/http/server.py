@@ -15,8 +15,6 @@ from quorate.net.http.server_state import ServerState
 class HttpServer(ServerState):
     """An HTTP server. ``environment.listen(host, port, HttpServer(environment, router).accept)`` starts serving."""
 
-    __slots__ = ()
-
     def accept(self) -> HttpConnection:
         """Return the handler for a new connection."""
         return HttpConnection(self)

@@ -323,8 +323,6 @@ def _warn_of_passwords(config: MemberConfig) -> None:
 class _SyncTimes(SyncStatistics):
     """Sync statistics that also feed Apache's metrics fsynctime and fsync_threshold_exceed_count."""
 
-    __slots__ = ("_stats",)
-
     def __init__(self, stats: ServerStats) -> None:
         super().__init__()
         self._stats = stats

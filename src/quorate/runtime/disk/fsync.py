@@ -17,8 +17,6 @@ Flushed = Callable[[OSError | None], None]
 
 
 class _Flush:
-    __slots__ = ("began", "done", "file", "path")
-
     def __init__(self, path: str, file: OpenFile) -> None:
         self.path = path
         self.file = file
@@ -31,8 +29,6 @@ class BackgroundSyncer:
 
     After each sync, ``measured(path, began)`` is called on the event loop with its start time (``perf_counter_ns``).
     """
-
-    __slots__ = ("_in_flight", "_kernel", "_loop", "_measured", "_next", "_ready", "_waiting", "_worker")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str, measured: Callable[[str, int], None]) -> None:
         self._loop = loop

@@ -16,8 +16,6 @@ _some_byte: Final = bytearray(1)
 class OpenFile:
     """A file or directory that stays open as long as this object is referenced."""
 
-    __slots__ = ("fd", "folder")
-
     def __init__(self, fd: int, folder: bool) -> None:
         self.fd = fd
         self.folder = folder
@@ -55,8 +53,6 @@ class OpenFiles:
     Descriptors below ``spare`` do not count towards its capacity. Only one thread may use the cache at a time, but any
     thread may use a file from it. With ``like``, new files get that owner and those permissions.
     """
-
-    __slots__ = ("_below", "_counted", "_flags", "_like", "_max_open", "_open", "_root", "_spare")
 
     def __init__(self, root: str, flags: int, spare: int = 0, like: os.stat_result | None = None) -> None:
         self._like = like

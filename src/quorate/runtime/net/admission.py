@@ -21,8 +21,6 @@ _LOG_INTERVAL: Final = 10 * SECOND
 class Admission:
     """Admission control for all client ports of a process, or for all member ports."""
 
-    __slots__ = ("_limit", "_limiter", "_logged_at", "_now", "_refused")
-
     def __init__(self, now: Callable[[], int], limit: int) -> None:
         """Admit only connections whose file descriptor number is below ``limit``."""
         self._now = now

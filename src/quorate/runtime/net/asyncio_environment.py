@@ -50,8 +50,6 @@ class SocketOptions(NamedTuple):
 class _Listener:
     """The listening sockets of one port, one for each address."""
 
-    __slots__ = ("_closed", "_servers", "_sockets", "address")
-
     def __init__(self, sockets: list[socket.socket]) -> None:
         self._sockets = sockets
         self._servers: list[asyncio.Server] = []
@@ -75,8 +73,6 @@ class _Listener:
 
 
 class _Timer:
-    __slots__ = ("_callback", "_environment", "_handle", "_when")
-
     def __init__(self, environment: "AsyncioEnvironment", when: int, callback: Callable[[], None]) -> None:
         self._environment = environment
         self._when = when

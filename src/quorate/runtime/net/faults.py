@@ -123,8 +123,6 @@ class Faults:
 class _Direction:
     """One direction of a connection: a queue of events that are released in order when the faults allow it."""
 
-    __slots__ = ("_gate", "_timer", "_waiting", "size")
-
     def __init__(self, gate: "_Proxy") -> None:
         self._gate = gate
         self._waiting: deque[tuple[float, Callable[[], None], int]] = deque()
@@ -157,8 +155,6 @@ class _Direction:
 
 class _Proxy:
     """Sits between a connection and its handler, and implements both interfaces."""
-
-    __slots__ = ("_connection", "_handler", "_held", "_in", "_out", "_port", "_reading", "cut", "faults")
 
     def __init__(self, faults: Faults, handler: Handler, port: int) -> None:
         self.faults = faults

@@ -22,8 +22,6 @@ _READ_CHUNK_BYTES: Final = 1 << 17
 class _Part:
     """A range of a file, from ``offset`` to ``end``."""
 
-    __slots__ = ("end", "file", "offset")
-
     def __init__(self, file: File, offset: int, end: int) -> None:
         self.file = file
         self.offset = offset
@@ -35,8 +33,6 @@ class FileSender:
 
     The transport must request a pause whenever it buffers anything, and its owner must then set ``blocked``.
     """
-
-    __slots__ = ("_failed", "_items", "_moved", "_reading", "_socket", "_transport", "_write", "blocked", "size")
 
     def __init__(
         self,

@@ -46,28 +46,6 @@ def _discard(data: bytes) -> None:
 class Stream(asyncio.BaseProtocol):
     """One connection: an asyncio protocol on one side, and a ``Connection`` on the other."""
 
-    __slots__ = (
-        "_accept",
-        "_admission",
-        "_closed",
-        "_early",
-        "_entered",
-        "_handler",
-        "_loop",
-        "_paused",
-        "_reading",
-        "_send",
-        "_sending",
-        "_timer",
-        "_transport",
-        "certificate",
-        "local",
-        "made",
-        "peer",
-        "reason",
-        "write",
-    )
-
     def __init__(self, accept: Callable[[], Handler], admission: Admission | None = None) -> None:
         """Create a stream. ``admission`` may reject an incoming connection."""
         self._accept = accept

@@ -31,19 +31,6 @@ ClientCheck = Callable[[dict[str, Any], str], Awaitable[None]]
 class TlsStream(Stream):
     """A stream with TLS. The handler gets ``connected`` after the handshake."""
 
-    __slots__ = (
-        "_check_client",
-        "_checking",
-        "_context",
-        "_incoming",
-        "_outgoing",
-        "_peer_closed",
-        "_plain_too",
-        "_server",
-        "_settled",
-        "_tls",
-    )
-
     def __init__(
         self,
         accept: Callable[[], Handler],

@@ -198,8 +198,6 @@ def raise_file_limit() -> None:
 class Wakeup:
     """A descriptor that ``set`` makes readable, from any thread. It is an eventfd if possible, otherwise a pipe."""
 
-    __slots__ = ("_writer", "descriptor")
-
     def __init__(self) -> None:
         self.descriptor: int
         if _EVENTFD:

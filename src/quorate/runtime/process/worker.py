@@ -29,8 +29,6 @@ Value = TypeVar("Value")
 class Worker:
     """A job queue whose thread starts with the first job."""
 
-    __slots__ = ("_completed", "_loop", "_name", "_queue", "_submitted", "_thread", "_watched")
-
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         self._loop = loop
         self._name = name

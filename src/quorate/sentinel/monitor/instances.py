@@ -58,31 +58,6 @@ NO_REPORT = ParsedInfo("")
 class Instance:
     """The fields that masters, replicas and sentinels have in common."""
 
-    __slots__ = (
-        "address",
-        "branched_at",
-        "branched_from",
-        "down_after_ms",
-        "flags",
-        "info",
-        "info_at",
-        "info_sent_at",
-        "is_sentinel",
-        "kind",
-        "link",
-        "member_report",
-        "name",
-        "o_down_at",
-        "offset",
-        "replid",
-        "report",
-        "role_reported",
-        "role_reported_at",
-        "runid",
-        "s_down_at",
-        "version",
-    )
-
     def __init__(
         self, kind: str, name: str, address: Endpoint, link: "InstanceLink", now: int, down_after_ms: int
     ) -> None:
@@ -168,31 +143,6 @@ _FLAG_NAMES = (
 class RedisReplica(Instance):
     """A replica of ``master``."""
 
-    __slots__ = (
-        "announced",
-        "attached_at",
-        "conf_changed_at",
-        "convert_at",
-        "has_conflict",
-        "has_followed",
-        "has_lost_data",
-        "has_master_data",
-        "joining",
-        "master",
-        "master_host",
-        "master_link_down_ms",
-        "master_link_up",
-        "master_port",
-        "polls",
-        "priority",
-        "reconf_sent_at",
-        "rejections",
-        "restarted_empty",
-        "source_replid",
-        "stranger",
-        "was_synced",
-    )
-
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(SLAVE, f"{address.ip}:{address.port}", address, link, now, master.down_after_ms)
         self.master = master
@@ -258,18 +208,6 @@ class RedisReplica(Instance):
 class Sentinel(Instance):
     """Another sentinel that monitors ``master``."""
 
-    __slots__ = (
-        "config_epoch",
-        "hello_at",
-        "leader",
-        "leader_epoch",
-        "leading_at",
-        "leading_epoch",
-        "master",
-        "master_down_reply_at",
-        "replied_epoch",
-    )
-
     def __init__(self, master: "Master", runid: str, address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(SENTINEL, runid, address, link, now, master.down_after_ms)
         self.master = master
@@ -297,37 +235,6 @@ class Sentinel(Instance):
 
 class Master(Instance):
     """A monitored master with its replicas, its other sentinels and its failover state."""
-
-    __slots__ = (
-        "abstention",
-        "attempts",
-        "config",
-        "config_epoch",
-        "coordinated",
-        "failover_epoch",
-        "failover_start_at",
-        "failover_state",
-        "failover_state_changed_at",
-        "forced",
-        "forced_at",
-        "former_address",
-        "handover",
-        "histories",
-        "leader",
-        "leader_epoch",
-        "lost_votes",
-        "promoted",
-        "promotion_ordered",
-        "reboot_at",
-        "replicas",
-        "requesting_votes",
-        "retry_at",
-        "sentinels",
-        "switched",
-        "switched_at",
-        "voted_at",
-        "writable_report",
-    )
 
     def __init__(self, config: MasterConfig, address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(MASTER, config.name, address, link, now, config.down_after_ms)

@@ -85,8 +85,6 @@ class LinkOwner(Protocol[User]):
 class LinkConnection(Generic[User]):
     """One connection of a link. Replies arrive in the order of the requests."""
 
-    __slots__ = ("_connection", "_held", "_link", "_out", "_replies", "_subscribing", "healthy", "opened_at", "waiting")
-
     def __init__(self, link: "Link[User]", subscribing: bool) -> None:
         self._link = link
         self._subscribing = subscribing
@@ -166,39 +164,6 @@ class LinkConnection(Generic[User]):
 
 class Link(Generic[User]):
     """The connections and PING state of one server. Times are nanoseconds of ``Environment.now()``, or 0 for never."""
-
-    __slots__ = (
-        "_commands",
-        "_config",
-        "_env",
-        "_first_hello",
-        "_hellos",
-        "_owner",
-        "_parameters",
-        "_resolver",
-        "_resolving",
-        "_subscription",
-        "check_deferred",
-        "ended",
-        "failures",
-        "hello_due",
-        "info_due",
-        "is_quorate",
-        "last_message_at",
-        "last_ok_at",
-        "last_pong_at",
-        "paused",
-        "phase",
-        "ping_due",
-        "ping_since",
-        "retry_at",
-        "subscribed",
-        "suspected",
-        "timer",
-        "timer_at",
-        "unresolved",
-        "users",
-    )
 
     def __init__(
         self,

@@ -27,8 +27,6 @@ class Endpoint:
     address.
     """
 
-    __slots__ = ("host", "ip", "port")
-
     def __init__(self, host: str, port: int, ip: str = "") -> None:
         self.host = host
         self.ip = canonical_ip(ip or host)

@@ -10,8 +10,6 @@ import re
 class GlobPattern:
     """A compiled glob pattern for bytes."""
 
-    __slots__ = ("_first", "_last", "_last_length", "_middle", "text")
-
     def __init__(self, text: bytes, ignore_case: bool = False) -> None:
         self.text = text
         flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)

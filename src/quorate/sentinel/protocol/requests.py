@@ -24,8 +24,6 @@ def _words(line: bytes) -> list[bytes]:
 class RequestParser:
     """The incremental request parser of one connection."""
 
-    __slots__ = ("_arguments", "_at", "_buffer", "_left", "_size", "trusted")
-
     def __init__(self) -> None:
         self.trusted = True
         """False while the client still has to authenticate. Only short requests are allowed then."""

@@ -54,8 +54,6 @@ class ProtocolError(RemoteProtocolError):
 class ReplyError(str):
     """An error reply. Its first word is the error code."""
 
-    __slots__ = ()
-
     @property
     def code(self) -> str:
         return self.partition(" ")[0]
@@ -76,25 +74,17 @@ Completion = Callable[[ReplyError | None], None]
 class Verbatim(bytes):
     """A verbatim string: human-readable text, such as that of CLIENT LIST."""
 
-    __slots__ = ()
-
 
 class RespSet(list["Value"]):
     """A RESP set. It is a list here, because its order is preserved on the wire."""
-
-    __slots__ = ()
 
 
 class Push(list["Value"]):
     """An out-of-band message from the server, such as a published message."""
 
-    __slots__ = ()
-
 
 class NullArray:
     """The type of NULL_ARRAY."""
-
-    __slots__ = ()
 
     def __repr__(self) -> str:
         return "NULL_ARRAY"
@@ -187,8 +177,6 @@ def parse_integer(text: bytes) -> int | None:
 class _OpenAggregate:
     """An array, map, set or push whose values have not all arrived."""
 
-    __slots__ = ("items", "kind", "left")
-
     def __init__(self, kind: int, left: int) -> None:
         self.kind = kind
         self.left = left
@@ -201,8 +189,6 @@ _BULKS = frozenset(b"$=!")
 
 class ReplyParser:
     """The incremental parser for a server's replies."""
-
-    __slots__ = ("_buffer", "_count", "_max", "_needed", "_open", "_size")
 
     def __init__(self, bytes_max: int = REPLY_BYTES_MAX) -> None:
         self._max = bytes_max

@@ -53,8 +53,6 @@ def password_hash(password: bytes) -> str:
 class Selector:
     """One set of rules for commands, keys and channels."""
 
-    __slots__ = ("allowed", "channels", "commands", "databases", "first_arguments", "keys")
-
     def __init__(self, all_channels: bool = False) -> None:
         self.allowed: set[str] = set()
         """The full names of the allowed commands. The set is never iterated, so its order does not matter."""
@@ -223,8 +221,6 @@ class Selector:
 
 class User:
     """An ACL user."""
-
-    __slots__ = ("all_channels", "enabled", "name", "no_password", "passwords", "sanitize", "selectors")
 
     def __init__(self, name: str, all_channels: bool = False) -> None:
         """Create a disabled user. ``all_channels`` is the initial channel permission (acl-pubsub-default)."""

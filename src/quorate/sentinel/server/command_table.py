@@ -316,8 +316,6 @@ _MARKS = {"?": "optional", "+": "multiple", "*": "multiple_token"}
 class Argument:
     """One argument, as COMMAND DOCS describes it. ``kind`` is its ``type`` there."""
 
-    __slots__ = ("flags", "inner", "kind", "name", "since", "token")
-
     def __init__(self, name: str, kind: str, token: str, flags: list[str], since: str, inner: "list[Argument]") -> None:
         self.name = name
         self.kind = kind

@@ -46,8 +46,6 @@ REQUEST_TIME = 1 * MINUTE
 class Tracking:
     """One client's CLIENT TRACKING options."""
 
-    __slots__ = ("caching", "modes", "prefixes", "redirect")
-
     def __init__(self) -> None:
         self.modes: set[str] = set()
         """A subset of bcast, optin, optout and noloop."""
@@ -60,40 +58,6 @@ class Tracking:
 
 class Client:
     """One client connection. It implements ``common.environment.Handler`` and ``pubsub.Subscriber``."""
-
-    __slots__ = (
-        "_busy",
-        "_connection",
-        "_ending",
-        "_incomplete_since",
-        "_out",
-        "_out_bytes",
-        "_reading",
-        "_requests",
-        "_scheduled",
-        "_slow",
-        "_timer",
-        "_unread_since",
-        "_waiting",
-        "address",
-        "authenticated",
-        "channels",
-        "connected_at",
-        "id",
-        "last_command",
-        "last_request_at",
-        "library",
-        "local",
-        "name",
-        "no_evict",
-        "patterns",
-        "protocol",
-        "replies",
-        "request",
-        "server",
-        "tracking",
-        "username",
-    )
 
     def __init__(self, server: "SentinelServer") -> None:
         self.server = server

@@ -23,8 +23,6 @@ class Subscriber(Protocol):
 class Channels:
     """All subscriptions of one sentinel."""
 
-    __slots__ = ("_channels", "_patterns")
-
     def __init__(self) -> None:
         self._channels: dict[bytes, dict[Subscriber, None]] = {}
         self._patterns: dict[bytes, tuple[GlobPattern, dict[Subscriber, None]]] = {}

@@ -8,8 +8,6 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 class DeferredReply:
     """The reply of a command that must wait. Call it once, with the value."""
 
-    __slots__ = ("_then", "done", "value")
-
     def __init__(self) -> None:
         self.done = False
         self.value: Value = None

@@ -39,8 +39,6 @@ class ScriptRunner(Protocol):
 class ScriptJob:
     """One script invocation that is due, running or waiting for a retry."""
 
-    __slots__ = ("command", "due_at", "kill_timer", "process_id", "running", "started_at", "tries")
-
     def __init__(self, command: tuple[str, ...], now: int) -> None:
         self.command = command
         self.due_at = now

@@ -15,8 +15,6 @@ ACL_LOG_GROUPING = 1 * MINUTE
 class AclLogEntry:
     """One entry of ACL LOG."""
 
-    __slots__ = ("client", "count", "created", "key")
-
     def __init__(self, reason: str, target: str, username: str, client: str, now: int) -> None:
         self.key = reason, target, username
         self.client = client

@@ -42,8 +42,6 @@ class BranchStatus:
         entry: The events and offsets of a Kafka branch that has not committed, if the locks were requested.
     """
 
-    __slots__ = ("blocking", "blocking_error", "branch", "entry", "error", "outcome", "participant", "prepared")
-
     def __init__(self, participant: str, branch: Branch | None) -> None:
         self.participant = participant
         self.branch = branch
@@ -65,8 +63,6 @@ class TransactionReport:
         unreachable: The error of each participant that may or may not have a branch.
         orphaned: The reason why the log cannot decide the transaction, or "".
     """
-
-    __slots__ = ("branches", "forgotten", "gtid", "orphaned", "record", "time", "unreachable")
 
     def __init__(self, gtid: Gtid, record: DecisionRecord | None, time: float) -> None:
         self.gtid = gtid
@@ -93,8 +89,6 @@ class CompletionReport:
         ended: The outcome of each branch that has ended, by participant.
         waiting: The reason why a branch has not ended, by participant.
     """
-
-    __slots__ = ("ended", "record", "waiting")
 
     def __init__(self, record: DecisionRecord) -> None:
         self.record = record

@@ -23,8 +23,6 @@ REQUEST_TIMEOUT = 15 * SECOND
 class TransactionStatus:
     """A transaction's decision (``record``, or None), and its prepared branches by participant (``prepared``)."""
 
-    __slots__ = ("gtid", "known", "prepared", "record")
-
     def __init__(self, gtid: Gtid, record: DecisionRecord | None) -> None:
         self.gtid = gtid
         self.record = record
@@ -58,8 +56,6 @@ class TransactionStatus:
 
 class ForeignBranch:
     """A prepared branch that recovery leaves alone, with the reason in ``why``."""
-
-    __slots__ = ("age", "name", "owner", "participant", "why")
 
     def __init__(self, participant: str, prepared: Prepared, why: str) -> None:
         self.participant = participant

@@ -33,8 +33,6 @@ class Rule:
         needs: The optional methods of the harness that the rule uses.
     """
 
-    __slots__ = ("check", "name", "needs", "why")
-
     def __init__(self, check: Callable[[Check], None], needs: tuple[str, ...]) -> None:
         self.name = check.__name__
         self.why = " ".join((check.__doc__ or "").split())

@@ -39,8 +39,6 @@ class Rejection:
         index: The index of the failed operation in a multi.
     """
 
-    __slots__ = ("code", "index")
-
     def __init__(self, code: int, index: int = 0) -> None:
         self.code = code
         self.index = index
@@ -48,8 +46,6 @@ class Rejection:
 
 class Operation:
     """A request, or one operation of a multi. ``version`` is the expected version, or -1 for any."""
-
-    __slots__ = ("acl", "kind", "path", "value", "version")
 
     def __init__(self, kind: str, path: str, value: bytes = b"", version: int = -1, acl: Sequence[Any] = ()) -> None:
         self.kind = kind

@@ -86,8 +86,6 @@ def _is_plain(text: str) -> bool:
 class GuardedMethod:
     """Replaces a method of a connection, and raises UsageError when it is called."""
 
-    __slots__ = ("_what", "plain", "why")
-
     def __init__(self, what: str, why: str) -> None:
         self._what = what
         self.why = why

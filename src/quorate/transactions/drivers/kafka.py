@@ -245,8 +245,6 @@ class KafkaConnection:
 class _Request:
     """A request in flight, in the form of ``session.Request``. Its result is the decoded response."""
 
-    __slots__ = ("_api", "_connection", "_version")
-
     def __init__(self, connection: KafkaConnection, api: Api, version: int) -> None:
         self._connection = connection
         self._api = api

@@ -34,8 +34,6 @@ class BranchOptions:
         UsageError: The isolation level is unknown.
     """
 
-    __slots__ = ("isolation", "read_only")
-
     def __init__(self, isolation: str = "", read_only: bool = False) -> None:
         self.isolation = isolation.lower().replace("_", " ")
         self.read_only = read_only
@@ -72,8 +70,6 @@ def guard_message(participant: str, gtid: str) -> str:
 class Script(str):
     """Several statements for MySQL in one packet. A session allows that only for this request."""
 
-    __slots__ = ()
-
 
 class StatementResult:
     """The result of a statement.
@@ -82,8 +78,6 @@ class StatementResult:
         tag: The command tag of the last statement, such as ``COMMIT PREPARED``, or "" if the server sends none.
         rows: The rows of all statements that returned any.
     """
-
-    __slots__ = ("rows", "tag")
 
     def __init__(self, tag: str, rows: Sequence[Sequence[Any]] = ()) -> None:
         self.tag = tag
@@ -155,8 +149,6 @@ def check_idle(session: Session, name: str) -> None:
 
 class ActiveBranch:
     """A branch whose session is in this process. ``read_only`` is true if it was declared read-only."""
-
-    __slots__ = ("read_only", "session")
 
     def __init__(self, session: Session, read_only: bool) -> None:
         self.session = session

@@ -47,8 +47,6 @@ class _Task:
     deadline to restore if it is the only flow of an ``All``. ``parent`` waits for this task.
     """
 
-    __slots__ = ("awaited", "children", "left", "parent", "point", "result", "stack", "until")
-
     awaited: Any
     """A request, the future of a thread, or None during a sleep."""
     point: str
@@ -96,8 +94,6 @@ class _Wakeup:
 
 
 class _Run:
-    __slots__ = ("_due", "_live", "_poll", "_requests", "_threads", "_wakeup", "_watch")
-
     def __init__(self, executor: BlockingExecutor) -> None:
         self._watch = None if executor.watch is no_hook else executor.watch
         self._threads = executor.threads

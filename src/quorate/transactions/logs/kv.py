@@ -34,8 +34,6 @@ _TIMEOUT_MIN = 50 * MILLISECOND
 class KvWrites:
     """The conditions and writes that commit together with a decision."""
 
-    __slots__ = ("conditions", "writes")
-
     def __init__(self, conditions: Sequence[Condition], writes: Sequence[Write]) -> None:
         self.conditions = list(conditions)
         self.writes = list(writes)

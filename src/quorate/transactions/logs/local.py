@@ -572,8 +572,6 @@ class _PendingDecision:
     Once it is ``done``, ``record`` is the stored decision, and ``mark`` is the write that must be flushed first.
     """
 
-    __slots__ = ("body", "done", "error", "mark", "proposed", "record")
-
     def __init__(self, record: DecisionRecord) -> None:
         self.record = self.proposed = record
         self.body = record.pack()
@@ -583,8 +581,6 @@ class _PendingDecision:
 
 
 class _FileLock:
-    __slots__ = ("_log",)
-
     def __init__(self, log: LocalLog) -> None:
         self._log = log
 

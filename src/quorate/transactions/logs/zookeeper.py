@@ -78,8 +78,6 @@ _ZNODE_VERSIONS = 1 << 30
 class ZnodeWrites:
     """The operations on other znodes that commit together with a decision, in order."""
 
-    __slots__ = ("operations",)
-
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.operations = list(operations)
 

@@ -48,8 +48,6 @@ class _BranchState:
         at_once: True if the branch was committed in one phase, or that was attempted.
     """
 
-    __slots__ = ("at_once", "prepare_sent", "write_set")
-
     def __init__(self, write_set: WriteSet) -> None:
         self.write_set = write_set
         self.prepare_sent = False

@@ -176,8 +176,6 @@ def _describe(error: SqlError) -> str:
 class PostgresBranch(ActiveBranch):
     """A PostgreSQL branch whose session is in this process."""
 
-    __slots__ = ("ended", "prepared", "sent", "vote_requested")
-
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.vote_requested = False

@@ -47,8 +47,6 @@ def _slots_of(server: str, most: int) -> Slots:
 class ServerInfo:
     """The properties of a server and of one connection to it."""
 
-    __slots__ = ("backend", "database", "incarnation", "server", "superuser", "system", "user")
-
     def __init__(
         self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int, system: str
     ) -> None:

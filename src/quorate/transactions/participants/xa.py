@@ -101,8 +101,6 @@ class XaBranch(ActiveBranch):
     one phase has been requested.
     """
 
-    __slots__ = ("committing", "voted")
-
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.voted = False

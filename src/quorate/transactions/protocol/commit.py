@@ -67,8 +67,6 @@ class EnlistedBranch:
         ended_before: True if it had already ended when the decision reached it.
     """
 
-    __slots__ = ("branch", "ended_before", "guards", "handle", "participant", "reads")
-
     def __init__(self, branch: Branch, participant: Participant) -> None:
         self.handle: Any = None
         self.guards = False
@@ -90,8 +88,6 @@ class CommitResult:
         parts: The branches that the decision applies to.
         applied: True if all of them have committed.
     """
-
-    __slots__ = ("applied", "decided", "parts")
 
     def __init__(self, decided: DecisionRecord | None, parts: Sequence[EnlistedBranch], applied: bool) -> None:
         self.decided = decided

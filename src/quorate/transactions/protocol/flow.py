@@ -19,8 +19,6 @@ Flow = Generator["Step", Any, Value]
 class MethodPoint(str):
     """The name of a step that calls a participant or a log. The method's own requests may have the same text."""
 
-    __slots__ = ()
-
 
 class Call:
     """A step that calls a function.
@@ -31,8 +29,6 @@ class Call:
             ``transactions.drivers.session.Request``.
         blocks: True if the function may block its thread.
     """
-
-    __slots__ = ("blocks", "function", "point")
 
     def __init__(self, point: str, function: Callable[[], Any], blocks: bool = False) -> None:
         self.point = point
@@ -46,8 +42,6 @@ class All:
     Its result is a ``Done`` or a ``Failed`` for each flow.
     """
 
-    __slots__ = ("flows", "seconds")
-
     def __init__(self, flows: Sequence[Flow[Any]], seconds: float | None = None) -> None:
         self.flows = flows
         self.seconds = seconds
@@ -56,16 +50,12 @@ class All:
 class Sleep:
     """A step that waits for ``seconds``."""
 
-    __slots__ = ("seconds",)
-
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
 
 
 class Now:
     """A step whose result is the time, in seconds since the Unix epoch."""
-
-    __slots__ = ()
 
 
 Step = Call | All | Sleep | Now
@@ -74,16 +64,12 @@ Step = Call | All | Sleep | Now
 class Done(Generic[Value]):
     """The result of a flow that returned ``value``."""
 
-    __slots__ = ("value",)
-
     def __init__(self, value: Value) -> None:
         self.value = value
 
 
 class Failed:
     """The result of a flow that raised ``error``."""
-
-    __slots__ = ("error",)
 
     def __init__(self, error: Exception) -> None:
         self.error = error

@@ -62,8 +62,6 @@ class Branch:
         token: A string that ``prepare`` may set and ``outcome`` needs later. The decision record stores it.
     """
 
-    __slots__ = ("gtid", "participant", "token")
-
     def __init__(self, gtid: Gtid, participant: str, token: str = "") -> None:
         self.gtid = gtid
         self.participant = participant
@@ -83,8 +81,6 @@ class Prepared:
         owner: The database user that prepared it, or "".
         live: True if a connection still holds it.
     """
-
-    __slots__ = ("age", "branch", "live", "name", "owner")
 
     def __init__(
         self, name: str, branch: Branch | None, age: float | None = None, owner: str = "", live: bool = False
@@ -114,8 +110,6 @@ class Waiter:
         statement: The waiting statement, or "" if the user may not see it.
     """
 
-    __slots__ = ("lock", "seconds", "session", "statement")
-
     def __init__(self, session: str, seconds: float | None, lock: str, statement: str) -> None:
         self.session = session
         self.seconds = seconds
@@ -131,8 +125,6 @@ class Blocking:
         waiters: The sessions that wait for them.
         note: A caveat about this result, or "".
     """
-
-    __slots__ = ("locks", "note", "waiters")
 
     def __init__(self, locks: Sequence[str], waiters: Sequence[Waiter], note: str = "") -> None:
         self.locks = list(locks)

@@ -27,8 +27,6 @@ class Decision(Enum):
 class Resolution:
     """An operator's acknowledgement that a heuristic outcome has been repaired. ``at`` is the Unix time in seconds."""
 
-    __slots__ = ("at", "by", "reason")
-
     def __init__(self, by: str, at: float, reason: str) -> None:
         self.by = by
         self.at = at
@@ -49,8 +47,6 @@ class DecisionRecord:
         heuristic: The outcomes of branches that were ended against the decision, by participant.
         resolved: An operator's acknowledgement of those outcomes, or None.
     """
-
-    __slots__ = ("at", "branches", "by", "decision", "done", "gtid", "heuristic", "reason", "resolved")
 
     def __init__(
         self,

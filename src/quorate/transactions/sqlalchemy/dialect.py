@@ -42,8 +42,6 @@ _KINDS = {"postgresql": POSTGRES, "mysql": MYSQL, "mariadb": MYSQL}
 class Binding:
     """An engine's coordinator, its participant, and the time limit of its transactions in seconds."""
 
-    __slots__ = ("coordinator", "participant", "timeout")
-
     def __init__(self, coordinator: CoordinatorApi, participant: Any, timeout: float | None) -> None:
         self.coordinator = coordinator
         self.participant = participant

@@ -48,11 +48,6 @@ _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.We
 class Enlistment:
     """One connection's part in a scope. ``scope`` is None until it is known, and ``part`` until the branch begins."""
 
-    __slots__ = (
-        "__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "savepoints", "scope", "session",
-        "xid",
-    )  # fmt: skip
-
     def __init__(self, connection: Connection, xid: str) -> None:
         fairy: Any = connection.connection
         self._connection = weakref.ref(connection)

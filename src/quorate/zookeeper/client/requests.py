@@ -124,8 +124,6 @@ class Request:
         recursive: If true, the watch also covers all descendants of the path.
     """
 
-    __slots__ = ("body", "op", "path", "recursive", "watch")
-
     def __init__(self, op: int, path: str, body: bytes, watch: bool = False, recursive: bool = False) -> None:
         self.op = op
         self.path = path
@@ -146,8 +144,6 @@ class Request:
 
 
 class _NullableRead(Request):
-    __slots__ = ()
-
     def reply(self, frame: bytes) -> Reply:
         _, zxid, code = HEADER.unpack_from(frame)
         reader = Reader(frame, HEADER.size)

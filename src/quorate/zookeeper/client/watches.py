@@ -16,8 +16,6 @@ _ONE_TIME_KINDS: Final = 3
 class ClientWatchManager:
     """The watched paths of a session. A watch ends with its event, unless addWatch set it."""
 
-    __slots__ = ("children", "data", "exists", "persistent", "recursive")
-
     def __init__(self) -> None:
         # These dicts are sets with a deterministic order.
         self.data: dict[str, None] = {}

@@ -47,8 +47,6 @@ class Installation:
     extension.
     """
 
-    __slots__ = ("first", "snapshot", "zxid")
-
     def __init__(self, zxid: int, first: int, compression: str) -> None:
         self.zxid = zxid
         self.first = first

@@ -35,8 +35,6 @@ class ConnectRequest:
     the client omitted the field.
     """
 
-    __slots__ = ("last_zxid", "password", "protocol", "read_only", "session", "timeout")
-
     def __init__(
         self, protocol: int, last_zxid: int, timeout: int, session: int, password: bytes, read_only: bool | None
     ) -> None:

@@ -252,5 +252,5 @@ def to_plain_data(item: Any) -> Any:
         return {key: to_plain_data(value) for key, value in item.items()}
     if isinstance(item, list | tuple):
         return [to_plain_data(part) for part in item]
-    slots = getattr(type(item), "__slots__", None)
-    return {name: to_plain_data(getattr(item, name)) for name in slots} if slots else item
+    names = getattr(type(item), "__slots__", None) or getattr(item, "__dict__", None)
+    return {name: to_plain_data(getattr(item, name)) for name in names} if names else item

@@ -32,8 +32,6 @@ _Holder = TypeVar("_Holder", Instance, Node)
 class CatalogState:
     """The services and checks of the host that sent ``request``."""
 
-    __slots__ = ("_backend", "_catalog", "_host", "_name", "_registry", "_request")
-
     def __init__(self, backend: CatalogBackend, request: Request) -> None:
         self._backend = backend
         self._catalog = backend.catalog

@@ -147,8 +147,6 @@ class _DeleteRecordsRequest:
     ``left`` counts the partitions without a result, plus one until all are started.
     """
 
-    __slots__ = ("_rows", "left", "request")
-
     def __init__(self, request: Request) -> None:
         self.request = request
         self.left = 0
@@ -172,8 +170,6 @@ class _DeleteRecordsRequest:
 
 class _DelayedDeletion:
     """A ``PendingDeletion`` in the purgatory, which waits until no live replica has the deleted records."""
-
-    __slots__ = ("_operation", "_replica", "completed", "offset")
 
     def __init__(self, operation: _DeleteRecordsRequest, replica: PartitionReplica, offset: int) -> None:
         self._operation = operation

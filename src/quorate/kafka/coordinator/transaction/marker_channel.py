@@ -26,8 +26,6 @@ _FENCED = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_F
 class PendingCompleteTxn:
     """A transaction whose markers are being written. ``done()`` is called when no partition is ``missing`` one."""
 
-    __slots__ = ("commit", "coordinator_epoch", "done", "epoch", "finished", "missing", "producer_id", "version")
-
     def __init__(
         self,
         producer_id: int,

@@ -43,8 +43,6 @@ class TransactionOperation:
             duplicate that waited for the start of the next transaction would end that one.
     """
 
-    __slots__ = ("_action", "_context", "_ends", "_failed", "_held", "_id", "_needs_id", "completed")
-
     def __init__(
         self,
         context: OperationContext,

@@ -63,8 +63,6 @@ class HeldRequest(Protocol):
 class TransactionEntry:
     """One transactional id, with its state and its work in flight."""
 
-    __slots__ = ("busy", "changed_at", "ending", "held", "id", "pending_markers", "state")
-
     def __init__(self, id: str, state: TransactionMetadata) -> None:
         self.id = id
         self.state = state

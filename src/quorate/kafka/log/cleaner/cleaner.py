@@ -91,8 +91,6 @@ def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int)
 class _TimeSlice:
     """A timer that makes the cleaner yield to the event loop after each time slice."""
 
-    __slots__ = ("_partition", "_started_at")
-
     def __init__(self, partition: PartitionLog) -> None:
         self._partition = partition
         self._started_at = partition.volume.env.now()

@@ -32,8 +32,6 @@ from quorate.kafka.protocol.record_loops import OffsetMap, RecordCursor, Retaine
 class CleanedTransactionMetadata:
     """The transactions that are open at the cleaner's position, and their outcomes. Kafka's class has the same name."""
 
-    __slots__ = ("_aborted", "_committed", "_next")
-
     def __init__(self) -> None:
         self._next: list[tuple[int, AbortedTxn]] = []
         """A heap of the aborted transactions that the pass has not reached yet, by first offset."""
@@ -94,19 +92,6 @@ class RecordFilter:
     ``aborted`` collects the transactions that must stay in the transaction index. The caller resets it for each
     segment.
     """
-
-    __slots__ = (
-        "_end",
-        "_epoch_starts",
-        "_horizon_ms",
-        "_keys",
-        "_last_markers",
-        "_last_offsets",
-        "_now_ms",
-        "_transactions",
-        "aborted",
-        "segment_end",
-    )
 
     def __init__(
         self,

@@ -39,20 +39,6 @@ def random_id(env: Environment) -> int:
 class Channel:
     """One end of the sessions with the sentinel ``peer_id``."""
 
-    __slots__ = (
-        "_env",
-        "_nonce",
-        "_peer_nonce",
-        "_received",
-        "_sent",
-        "error",
-        "led_at",
-        "open",
-        "peer_id",
-        "sid",
-        "status",
-    )
-
     def __init__(self, env: Environment, peer_id: str) -> None:
         self._env = env
         self.peer_id = peer_id

@@ -117,8 +117,6 @@ _ENDED = {
 class _Backlog:
     """The batches that remain to be sent to one partition, and the sequence number of the first one."""
 
-    __slots__ = ("batches", "sequence")
-
     def __init__(self) -> None:
         self.batches: deque[list[Event]] = deque()
         self.sequence = 0

@@ -94,8 +94,6 @@ class _ActiveBranch:
         reserved: True if the branch holds a slot.
     """
 
-    __slots__ = ("claimed", "entry", "events", "in_order", "partitions", "reserved")
-
     def __init__(self, events: Events) -> None:
         self.events = events
         self.claimed = False

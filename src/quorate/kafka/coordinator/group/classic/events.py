@@ -27,8 +27,6 @@ class JoinRequest:
 class SendResponse:
     """An event that sends ``message`` as the response to ``request``."""
 
-    __slots__ = ("message", "request")
-
     def __init__(self, request: object, message: Message) -> None:
         self.request = request
         self.message = message
@@ -40,8 +38,6 @@ class StoreGroup:
     The shard calls ``done(now, error)`` when the write is committed or has failed. It also adds
     ``current_state_timestamp``, because the group has no wall clock.
     """
-
-    __slots__ = ("done", "value")
 
     def __init__(self, value: Message, done: Callable[[int, ErrorCode], None]) -> None:
         self.value = value

@@ -83,8 +83,6 @@ class _Pool:
     ``loads`` has the number of partitions of each member, in all pools together.
     """
 
-    __slots__ = ("_free", "_loads", "_subscribers", "owned")
-
     def __init__(
         self,
         subscribers: list[str],

@@ -46,8 +46,6 @@ _RETRY_BACKOFF = 1 * SECOND
 class GroupChanges:
     """A pending update of a group. A member or target that is None is removed. An epoch that is None is unchanged."""
 
-    __slots__ = ("assignment_epoch", "assignor_ran", "epoch", "members", "metadata_hash", "targets")
-
     def __init__(self) -> None:
         self.members: dict[str, ConsumerGroupMember | None] = {}
         self.targets: dict[str, PartitionSet | None] = {}
