@@ -92,7 +92,7 @@ class EventLoop:
     ) -> Any:
         self.accepts[port] = accept
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         near, far = Connection(self, handler), Connection(self, self.accepts[port]())
         near.other, far.other = far, near
         self.ready += (lambda: far.handler.connected(far), lambda: near.handler.connected(near))

@@ -51,7 +51,7 @@ class Clock:
     ) -> Listener:
         raise NotImplementedError
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.call_soon(lambda: handler.closed("refused"))
 
     def spend(self, milliseconds: int) -> None:

@@ -73,7 +73,7 @@ class VirtualTime:
     ) -> Listener:
         raise NotImplementedError
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         raise NotImplementedError
 
 

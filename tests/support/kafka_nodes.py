@@ -35,7 +35,7 @@ class Client:
         self.close_reason = ""
         self.responses: dict[int, bytes] = {}
         """The response frames, by correlation id."""
-        nodes.client_env.connect(nodes.address(node), port, self, 1000)
+        nodes.client_env.connect(nodes.address(node), port, self, 1 * SECOND)
         nodes.until(lambda: self._connection is not None or bool(self.close_reason))
 
     def connected(self, connection: Connection) -> None:

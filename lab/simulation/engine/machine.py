@@ -45,7 +45,7 @@ class MachineNetwork(Protocol):
     def listen(self, environment: "SimulatedEnvironment", port: int, accept: Callable[[], Handler]) -> Listener: ...
 
     def connect(
-        self, environment: "SimulatedEnvironment", host: str, port: int, handler: Handler, timeout_ms: int
+        self, environment: "SimulatedEnvironment", host: str, port: int, handler: Handler, timeout: int
     ) -> None: ...
 
 
@@ -275,6 +275,6 @@ class SimulatedEnvironment:
     ) -> Listener:
         return self.machine.network.listen(self, port, accept)
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.machine.effect()
-        self.machine.network.connect(self, host, port, handler, timeout_ms)
+        self.machine.network.connect(self, host, port, handler, timeout)

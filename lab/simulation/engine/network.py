@@ -90,12 +90,10 @@ class Network:
         listener = self._listeners[key] = _Listener(self, environment, port, accept)
         return listener
 
-    def connect(
-        self, environment: SimulatedEnvironment, host: str, port: int, handler: Handler, timeout_ms: int
-    ) -> None:
+    def connect(self, environment: SimulatedEnvironment, host: str, port: int, handler: Handler, timeout: int) -> None:
         attempt = _Attempt(self, environment, host, port, handler)
         self.scheduler.after(self.delay(), attempt.arrive)
-        self.scheduler.after(timeout_ms * MILLISECOND, attempt.fail, f"no connection within {timeout_ms} ms")
+        self.scheduler.after(timeout, attempt.fail, f"no connection within {timeout // MILLISECOND} ms")
 
     # ---- delays and faults
 

@@ -15,11 +15,11 @@ from lab.simulation.engine.trace import Trace
 from lab.simulation.sentinel.replication import RedisHandler
 from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from quorate.common.environment import Connection, Timer
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
 
 _REQUEST_TIMEOUT: Final = 2000 * MILLISECOND
-_CONNECT_MS: Final = 1000
+_CONNECT_TIMEOUT: Final = 1 * SECOND
 
 
 class RedisCall(RedisHandler):
@@ -37,7 +37,7 @@ class RedisCall(RedisHandler):
         self._got: list[Value] = []
         self._done: Callable[[list[Value] | None], None] | None = None
         self._timer: Timer | None = None
-        env.connect(*address, self, _CONNECT_MS)
+        env.connect(*address, self, _CONNECT_TIMEOUT)
 
     def request(self, requests: list[bytes], done: Callable[[list[Value] | None], None]) -> None:
         self._awaited, self._got, self._done = len(requests), [], done

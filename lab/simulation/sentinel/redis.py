@@ -20,7 +20,7 @@ from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 
 PORT: Final = 6379
-_CONNECT_MS: Final = 5000
+_CONNECT_TIMEOUT: Final = 5 * SECOND
 _PING_BEATS: Final = 10
 _LOAD_STEP: Final = 100 * MILLISECOND
 _NOTHING: Final = "\0no reply"
@@ -118,7 +118,7 @@ class MasterLink(RedisHandler):
         """The commands of the stream that wait for the end of a pause."""
         self._last_data_at = server.env.now()
         assert server.master is not None
-        server.env.connect(*server.master, self, _CONNECT_MS)
+        server.env.connect(*server.master, self, _CONNECT_TIMEOUT)
 
     def connected(self, connection: Connection) -> None:
         if self.over:

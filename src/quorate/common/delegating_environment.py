@@ -35,5 +35,5 @@ class DelegatingEnvironment:
     ) -> Listener:
         return self.inner.listen(host, port, accept, backlog, members=members)
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        self.inner.connect(host, port, handler, timeout_ms)
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
+        self.inner.connect(host, port, handler, timeout)

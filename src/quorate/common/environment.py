@@ -3,8 +3,8 @@
 ``runtime`` implements it with asyncio and TCP, and ``lab.simulation`` with a virtual clock and network. Everything is
 single-threaded: no callback starts while another one runs, and no method blocks.
 
-Times are integers. ``now()`` is in nanoseconds on a monotonic clock with an arbitrary origin. ``wall_ms()`` is in
-milliseconds since the Unix epoch; use it only for timestamps that users see, never for timeouts.
+Times are integers. Timeouts are in nanoseconds, and so is ``now()``, on a monotonic clock with an arbitrary origin.
+``wall_ms()`` is in milliseconds since the Unix epoch; use it only for timestamps that users see, never for timeouts.
 """
 
 from collections.abc import Callable
@@ -152,5 +152,5 @@ class Environment(Protocol):
             UsageError: The address is unavailable.
         """
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         """Open a connection. The handler gets ``connected`` or ``closed``."""

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.console.progress import epoch, lag, progress_of
 from quorate.net.oneshot import OneShot
 
@@ -56,7 +56,7 @@ async def _probe(env: Environment, service: Service, address: Address) -> list[b
             if not future.done():
                 future.set_result(response)
 
-        OneShot(env, address, probe.request, probe.is_complete, TIMEOUT // MILLISECOND, finish)
+        OneShot(env, address, probe.request, probe.is_complete, TIMEOUT, finish)
         return future
 
     return await asyncio.gather(*map(send, service.probes + service.measure.probes))

@@ -165,9 +165,7 @@ class _PeerNode:
     def _request(self, method: str, path: str, body: bytes, callback: ResponseCallback) -> Exchange:
         address = (self._peer.host, self._peer.port)
         path = self._peer.path + path
-        return Exchange(
-            self._env, address, method, path, self._headers, body, _TIMEOUT // MILLISECOND, callback, _RESPONSE_MAX
-        )
+        return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT, callback, _RESPONSE_MAX)
 
     def _log_health(self, error: str) -> None:
         """Log when the peer becomes unreachable or reachable."""

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import BaseHandler, Connection, Environment
-from quorate.common.time_units import MILLISECOND
 
 RESPONSE_MAX: Final = 1 << 20
 """The maximum size of a response, in bytes."""
@@ -15,7 +14,7 @@ class OneShot(BaseHandler):
 
     Args:
         is_complete: Returns whether the bytes received so far are the whole response.
-        timeout_ms: The time allowed for connecting. The whole exchange may take twice as long.
+        timeout: The time allowed for connecting. The whole exchange may take twice as long.
         callback: Called once with the bytes received when the response is complete, the connection ends or the time is
             up. It gets ``b""`` if the response is too large.
     """
@@ -26,7 +25,7 @@ class OneShot(BaseHandler):
         address: tuple[str, int],
         request: bytes,
         is_complete: Callable[[bytes], bool],
-        timeout_ms: int,
+        timeout: int,
         callback: Callable[[bytes], None],
     ) -> None:
         self._request = request
@@ -34,8 +33,8 @@ class OneShot(BaseHandler):
         self._callback: Callable[[bytes], None] | None = callback
         self._received = b""
         self._connection: Connection | None = None
-        self._timer = env.call_at(env.now() + 2 * timeout_ms * MILLISECOND, self._finish)
-        env.connect(*address, self, timeout_ms)
+        self._timer = env.call_at(env.now() + 2 * timeout, self._finish)
+        env.connect(*address, self, timeout)
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection

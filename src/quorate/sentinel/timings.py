@@ -42,6 +42,9 @@ VOTE_TIMEOUT: Final = 1 * SECOND
 """The time for which a candidate waits for votes."""
 FORCED_VOTE_TIMEOUT: Final = 500 * MILLISECOND
 """The same time in a forced failover."""
+VOTE_RETRY_MIN: Final = 20 * MILLISECOND
+VOTE_RETRY_MAX: Final = 300 * MILLISECOND
+"""The range of the delay before the next attempt after a lost election."""
 VOTE_GRACE: Final = 1 * SECOND
 """The time for which a vote stays binding if its candidate is unreachable or reports no failover."""
 REQUEST_LIFETIME: Final = 15 * SECOND

@@ -48,7 +48,7 @@ class World(Cluster[Incarnation, Volumes]):
     def visit(self) -> None:
         for sid in self.member_ids:
             self.probe("visit")
-            self.client.connect(f"10.0.0.{sid}", PORT, Visit(self, sid), 1000)
+            self.client.connect(f"10.0.0.{sid}", PORT, Visit(self, sid), SECOND)
         self.client.call_at(self.client.now() + BEAT, self.visit)
 
 

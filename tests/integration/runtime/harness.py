@@ -11,6 +11,7 @@ import trustme
 import uvloop
 
 from quorate.common.environment import Connection, Environment
+from quorate.common.time_units import SECOND
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 
@@ -45,7 +46,7 @@ class Harness:
     def pair(self, client: "Recorder", server: "Recorder", host: str = "127.0.0.1") -> None:
         """Connect ``client`` to ``server``."""
         listener = self.env.listen(host, 0, lambda: server)
-        self.env.connect(host, listener.address[1], client, 5000)
+        self.env.connect(host, listener.address[1], client, 5 * SECOND)
         self.until(lambda: client.events and server.events)
         listener.close()
 

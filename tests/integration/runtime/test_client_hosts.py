@@ -59,7 +59,7 @@ def test_handler_gets_nothing_before_the_check_passes(
     harness.env = harness.real.secured(*contexts, check_client=check)
     client, server = Recorder(), Recorder()
     listener = harness.env.listen("127.0.0.1", 0, lambda: server)
-    harness.env.connect(*listener.address, client, 20_000)
+    harness.env.connect(*listener.address, client, 20 * SECOND)
     harness.until(lambda: checked and client.events)
     listener.close()
     client.connection.write(b"early")

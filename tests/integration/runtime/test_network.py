@@ -17,7 +17,7 @@ import uvloop
 from tests.integration.runtime.harness import Harness, Recorder, harness
 
 from quorate.common.environment import Connection, Handler
-from quorate.common.time_units import HOUR, MILLISECOND
+from quorate.common.time_units import HOUR, MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
 from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run
@@ -138,11 +138,11 @@ def test_a_failing_handler_loses_its_connection_only(
     handlers: list[Recorder] = [bystander]
     listener = harness.env.listen("127.0.0.1", 0, lambda: handlers.pop())
     other = Recorder()
-    harness.env.connect("127.0.0.1", listener.address[1], other, 5000)
+    harness.env.connect("127.0.0.1", listener.address[1], other, 5 * SECOND)
     harness.until(lambda: bystander.events and other.events)
     server = Raising(where, ValueError("a bug"))
     handlers.append(server)
-    harness.env.connect("127.0.0.1", listener.address[1], client, 5000)
+    harness.env.connect("127.0.0.1", listener.address[1], client, 5 * SECOND)
     harness.until(lambda: client.events and server.events)
     if where == "received":
         client.connection.write(b"hello")
@@ -182,7 +182,7 @@ def test_exceptions_in_accept_and_closed_are_logged(harness: Harness, caplog: py
 
     listener = harness.env.listen("127.0.0.1", 0, refuse)
     client = Recorder()
-    harness.env.connect("127.0.0.1", listener.address[1], client, 5000)
+    harness.env.connect("127.0.0.1", listener.address[1], client, 5 * SECOND)
     harness.until(lambda: client.reason)
     listener.close()
     assert "no handler" in caplog.text
@@ -198,8 +198,8 @@ def test_connect_failures(harness: Harness) -> None:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]
         refused, unknown = Recorder(), Recorder()
-        harness.env.connect("127.0.0.1", port, refused, 5000)
-        harness.env.connect("no.such.host.invalid", 1, unknown, 5000)
+        harness.env.connect("127.0.0.1", port, refused, 5 * SECOND)
+        harness.env.connect("no.such.host.invalid", 1, unknown, 5 * SECOND)
         harness.until(lambda: refused.reason and unknown.reason)
     assert refused.reason == "connection refused"
     assert unknown.reason
@@ -216,7 +216,7 @@ def test_connect_timeout(harness: Harness) -> None:
             filler.setblocking(False)
             filler.connect_ex(deaf.getsockname())
         late = Recorder()
-        harness.env.connect("127.0.0.1", deaf.getsockname()[1], late, 50)
+        harness.env.connect("127.0.0.1", deaf.getsockname()[1], late, 50 * MILLISECOND)
         harness.until(lambda: late.reason)
         assert late.reason == "no connection within 50 ms"
         assert late.events == ["closed"]
@@ -239,7 +239,7 @@ def test_connection_established_at_the_timeout(harness: Harness) -> None:
         while "connected" not in late.events:
             # The process may also be descheduled for the whole timeout before it connects.
             late = Slow()
-            harness.env.connect("127.0.0.1", server.getsockname()[1], late, 50)
+            harness.env.connect("127.0.0.1", server.getsockname()[1], late, 50 * MILLISECOND)
             harness.until(lambda late=late: late.reason)  # type: ignore[misc]  # lambdas with defaults
         assert late.events == ["connected", "closed"]
         assert late.reason == "no connection within 50 ms"
@@ -266,7 +266,7 @@ def test_listen_failures(harness: Harness) -> None:
 def test_wildcards_serve_ipv4(harness: Harness, host: str) -> None:
     server, client = Recorder(), Recorder()
     listener = harness.env.listen(host, 0, lambda: server)
-    harness.env.connect("127.0.0.1", listener.address[1], client, 5000)
+    harness.env.connect("127.0.0.1", listener.address[1], client, 5 * SECOND)
     harness.until(lambda: client.events and server.events)
     assert client.events == ["connected"]
     assert server.connection.peer[0] == "127.0.0.1"
@@ -280,7 +280,7 @@ def test_closed_listener_refuses_connections(harness: Harness) -> None:
     listener.close()
     harness.loop.run_until_complete(asyncio.sleep(0))
     client = Recorder()
-    harness.env.connect("127.0.0.1", listener.address[1], client, 5000)
+    harness.env.connect("127.0.0.1", listener.address[1], client, 5 * SECOND)
     harness.until(lambda: client.reason)
     assert client.events == ["closed"]
 

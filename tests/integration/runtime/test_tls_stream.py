@@ -14,7 +14,7 @@ import trustme
 from tests.integration.runtime.harness import CONTENT, Harness, Recorder, contexts, harness
 
 from quorate.common.environment import Connection
-from quorate.common.time_units import HOUR, MILLISECOND
+from quorate.common.time_units import HOUR, MILLISECOND, MINUTE
 from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
 from quorate.security.tls_settings import REQUIRED, PemFiles
@@ -259,7 +259,7 @@ def test_untrusted_server_is_reported_once(harness: Harness) -> None:
     client, server = Recorder(), Recorder()
     env = harness.real.secured(ACCEPTING, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     listener = env.listen("127.0.0.1", 0, lambda: server)
-    env.connect(*listener.address, client, 60_000)
+    env.connect(*listener.address, client, 1 * MINUTE)
     harness.until(lambda: client.reason)
     listener.close()
     assert (client.events, server.events) == (["closed"], [])
@@ -269,7 +269,7 @@ def test_untrusted_server_is_reported_once(harness: Harness) -> None:
 def test_handshake_timeout(harness: Harness) -> None:
     client = Recorder()
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        harness.real.secured(None, CONNECTING).connect("127.0.0.1", silent.getsockname()[1], client, 50)
+        harness.real.secured(None, CONNECTING).connect("127.0.0.1", silent.getsockname()[1], client, 50 * MILLISECOND)
         harness.until(lambda: client.reason)
     assert (client.events, client.reason) == (["closed"], "no connection within 50 ms")
 
@@ -286,7 +286,7 @@ def test_a_certificate_for_another_host_is_refused_in_one_line(
     env = harness.real.secured(accepting, made.context(context.connecting))
     client, server = Recorder(), Recorder()
     listener = env.listen("127.0.0.1", 0, lambda: server)
-    env.connect(*listener.address, client, 60_000)
+    env.connect(*listener.address, client, 1 * MINUTE)
     harness.until(lambda: client.reason)
     listener.close()
     assert server.events == []

@@ -20,7 +20,7 @@ from lab.simulation.engine.network import _FIN, ConnectionEnd
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Environment, Listener
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -108,10 +108,10 @@ class Network:
     def listen(self, port: int) -> None:
         self.listener = self.env.listen(self.host, port, lambda: self.endpoints[-1])
 
-    def connect(self, port: int, client_paused: bool, server_paused: bool, timeout_ms: int = 60_000) -> None:
+    def connect(self, port: int, client_paused: bool, server_paused: bool, timeout: int = 1 * MINUTE) -> None:
         client = Endpoint(self, client_paused)
         self.endpoints += client, Endpoint(self, server_paused)
-        self.env.connect(self.host, port, client, timeout_ms)
+        self.env.connect(self.host, port, client, timeout)
 
 
 @cache

@@ -363,7 +363,7 @@ def test_a_connection_attempt_times_out(folder: Path) -> None:
         stack.enter_context(socket.create_connection(full.getsockname()))
         world = networks.simulated.world
         world.network.block(world.one, world.one)
-        networks.same(lambda network: network.connect(full.getsockname()[1], False, False, timeout_ms=50))
+        networks.same(lambda network: network.connect(full.getsockname()[1], False, False, timeout=50 * MILLISECOND))
         networks.simulated.settle()
         run_until(networks.real.loop, lambda: networks.real.endpoints[-2].reason is not None)
         networks.same(lambda network: network.endpoints[-2].reason)

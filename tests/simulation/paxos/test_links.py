@@ -8,7 +8,7 @@ from tests.unit.simulation.worlds import TwoMachines
 
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.common.environment import Connection
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import Handshake
 from quorate.consensus.paxos.links import Links
@@ -229,7 +229,7 @@ def test_unauthenticated_connections_are_rejected_and_bounded() -> None:
     outsiders = [Outsider(message) for message in (hello, b"", hello + b"\1" + bytes(32) + wire.frame([b"hello"])) * 30]
     for outsider in outsiders:
         pair.greater.enter(
-            lambda outsider=outsider: pair.greater.env.connect(pair.world.one.address, PORT, outsider, 1000)
+            lambda outsider=outsider: pair.greater.env.connect(pair.world.one.address, PORT, outsider, 1 * SECOND)
         )
     pair.run(100)
     assert 30 <= sum(not outsider.ended for outsider in outsiders) <= 64

@@ -274,7 +274,7 @@ def test_a_connection_reaches_only_the_listener_that_it_names(name: str, expecte
 
     env.listen("", SERVER_PORT, multiplexer.accept)
     channels.listen("own", Channel.PAXOS, End)
-    machine.enter(env, channels.connect, name, Channel.PAXOS, End(b"hello"), 1000)
+    machine.enter(env, channels.connect, name, Channel.PAXOS, End(b"hello"), 1 * SECOND)
     while world.scheduler.step():
         """Deliver everything."""
     assert received == expected

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from quorate.common.time_units import SECOND
 from quorate.registry.health.grpc import GrpcCheck
 
 
@@ -20,7 +21,7 @@ def run_check(response: bytes) -> list[str]:
     """Return the results of a check that receives ``response`` in one piece."""
     results: list[str] = []
     env = Mock(now=lambda: 0, connect=lambda *_: None, call_at=lambda *_: Mock())
-    check = GrpcCheck(env, ("host", 1), "", "http", 1000, results.append)
+    check = GrpcCheck(env, ("host", 1), "", "http", 1 * SECOND, results.append)
     check.connected(Mock())
     check.received(response)
     return results

@@ -332,7 +332,7 @@ class Network(Clock):
         self.transactions: list[tuple[Peer, str]] = []
         """The commands of each transaction that a peer has run."""
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         remote = self.peers.get((host, port))
 
         def finish() -> None:

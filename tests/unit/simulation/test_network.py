@@ -37,7 +37,7 @@ def test_connection_without_listener_is_refused() -> None:
 def test_connection_to_powered_off_machine_times_out() -> None:
     world = TwoMachines()
     world.two.powered = False
-    world.connect(timeout_ms=2500)
+    world.connect(timeout=2500 * MILLISECOND)
     world.run(2400)
     assert world.client.events == []
     world.run(200)
@@ -141,7 +141,7 @@ def test_connection_completes_after_partition_heals() -> None:
     world = TwoMachines()
     world.listen()
     world.network.block(world.two, world.one)
-    world.connect(timeout_ms=10_000)
+    world.connect(timeout=10 * SECOND)
     world.run(3000)
     assert world.client.events == world.server.events == []
     world.network.unblock(world.two, world.one)

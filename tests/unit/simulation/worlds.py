@@ -7,7 +7,7 @@ from lab.simulation.engine.network import ConnectionEnd, Network, NetworkConditi
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.environment import Connection
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 
 PORT = 7000
 
@@ -75,9 +75,9 @@ class TwoMachines:
         env.listen("", PORT, lambda: self.server)
         return env
 
-    def connect(self, timeout_ms: int = 5000) -> SimulatedEnvironment:
+    def connect(self, timeout: int = 5 * SECOND) -> SimulatedEnvironment:
         env = self.one.environment or self.one.start(Random(1))
-        self.one.enter(env, env.connect, self.two.address, PORT, self.client, timeout_ms)
+        self.one.enter(env, env.connect, self.two.address, PORT, self.client, timeout)
         return env
 
     def connected(self) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
-from quorate.common.time_units import MILLISECOND, MINUTE
+from quorate.common.time_units import MINUTE
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 from quorate.consensus.paxos.settings import HANDSHAKE_TIMEOUT, REDIAL_MAX, REDIAL_MIN
@@ -302,7 +302,7 @@ class Links:
         address = self._addresses.get(sid)
         if address is not None:
             self._dialling.add(sid)
-            self.env.connect(*address, _Link(self, sid), self._idle // MILLISECOND)
+            self.env.connect(*address, _Link(self, sid), self._idle)
 
     def _redial(self, sid: int) -> None:
         """Dial again with exponential backoff. The lesser sid waits longer, so that the greater one dials first."""

@@ -21,7 +21,6 @@ from logging import getLogger
 
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.jute import INT
-from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab import timings
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
@@ -132,7 +131,7 @@ class ElectionLinks:
             host, port = addresses[(self._dials[sid] - 1) % len(addresses)]
         else:
             host, port = self.env.random.choice(addresses)
-        self.env.connect(host, port, _ElectionLink(self, sid), timings.ELECTION_DIAL_TIMEOUT // MILLISECOND)
+        self.env.connect(host, port, _ElectionLink(self, sid), timings.ELECTION_DIAL_TIMEOUT)
 
     # ---- calls from the links
 

@@ -100,7 +100,7 @@ class QuorumLinks:
         """Dial a leader at the next of its addresses, and abandon any earlier dial that has not completed."""
         host, port = addresses[self.dials % len(addresses)]
         self.dials += 1
-        self.env.connect(host, port, QuorumLink(self, self.dials), LEADER_DIAL_TIMEOUT // MILLISECOND)
+        self.env.connect(host, port, QuorumLink(self, self.dials), LEADER_DIAL_TIMEOUT)
 
     def number(self, link: "QuorumLink") -> int:
         self._numbers -= 1

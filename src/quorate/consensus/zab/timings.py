@@ -30,7 +30,6 @@ LOGIN_GRACE: Final = 1 * SECOND
 SIMULTANEOUS_DIAL_WINDOW: Final = 2 * SECOND
 """Two members may dial each other at once, so a link younger than this is not replaced when the smaller sid dials."""
 REDIAL_MIN: Final = 20 * MILLISECOND
-"""The initial backoff before the leader is dialled again. It doubles up to CONNECT_RETRY_MAX."""
 ELECTION_REDIAL_MAX: Final = 1 * SECOND
 LEADER_REDIAL_MAX: Final = 500 * MILLISECOND
 """The range of the pause before an election port or the leader is dialled again. It doubles with each failure."""

@@ -147,7 +147,7 @@ class TcpExchange(BaseHandler):
         self._data = b""
         self._connection: Connection | None = None
         self._timer = env.call_at(env.now() + timeout, lambda: self._finish(None))
-        env.connect(*address, self, timeout // MILLISECOND + 1)
+        env.connect(*address, self, timeout + MILLISECOND)
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError
 
 log = logging.getLogger(__name__)
@@ -43,10 +43,10 @@ class _KeyedEnvironment(DelegatingEnvironment):
 
         return self.inner.listen(host, port, gate, backlog, members=members)
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         handshake = self._handshake(_DIALLER, _LISTENER)
-        gate = _Gate(self.inner, handshake, timeout_ms * MILLISECOND, lambda: handler, handler.closed)
-        self.inner.connect(host, port, gate, timeout_ms)
+        gate = _Gate(self.inner, handshake, timeout, lambda: handler, handler.closed)
+        self.inner.connect(host, port, gate, timeout)
 
     def _handshake(self, own: int, expected: int) -> Handshake:
         return Handshake(_PROTOCOL, own, expected, self.inner.secret(NONCE_SIZE), (self._key,))

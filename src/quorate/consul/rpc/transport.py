@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
 from quorate.common.environment import BaseHandler, Connection, Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response, Router
 
@@ -97,7 +97,7 @@ class HttpTransport:
         else:
             channel = _Channel(self._env, self._backlog, self._idle)
             channel.start(_encode(request), callback)
-            self._env.connect(*self._address, channel, _CONNECT_TIMEOUT // MILLISECOND)
+            self._env.connect(*self._address, channel, _CONNECT_TIMEOUT)
         return channel.abort
 
     def close_idle(self, everything: bool) -> None:

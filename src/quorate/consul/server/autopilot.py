@@ -252,7 +252,7 @@ class Autopilot:
             self._remove_here(id_, responded)
         else:
             request = self._membership.discovery.request
-            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT // MILLISECOND, responded)
+            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT, responded)
 
     def _forwarded(self, request: Request) -> Pending:
         pending = Pending()

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.consul.server import state as records
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Status
@@ -133,11 +133,11 @@ class Discovery:
             self.add(text)
             done("")
 
-        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT // MILLISECOND, responded)
+        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT, responded)
 
-    def request(self, address: str, path: str, body: bytes, timeout_ms: int, callback: ResponseCallback) -> None:
+    def request(self, address: str, path: str, body: bytes, timeout: int, callback: ResponseCallback) -> None:
         """Send a request to a handler in the ``routes`` of the server at ``address``."""
-        Exchange(self._servers, split_host_port(address), "POST", path, (), body, timeout_ms, callback)
+        Exchange(self._servers, split_host_port(address), "POST", path, (), body, timeout, callback)
 
     def announce(self) -> None:
         """Poll all servers now. They poll back if this server's state has changed."""
@@ -196,7 +196,7 @@ class Discovery:
                 _STATUS_PATH,
                 (),
                 body,
-                _TIMEOUT // MILLISECOND,
+                _TIMEOUT,
                 callback,
                 _STATUS_BYTES_MAX,
                 keep=True,

@@ -65,14 +65,14 @@ class _Channels(DelegatingEnvironment):
     ) -> Listener:
         return _Listener(self._listeners, (host, port), accept)
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         route = self._resolve(host, port)
         if route is None:
             self.call_soon(lambda: handler.closed("the server's address is unknown"))
             return
         name = route.name.encode()
         header = bytes((route.channel, len(name))) + name
-        self.inner.connect(*split_host_port(route.address), _Outgoing(header, handler), timeout_ms)
+        self.inner.connect(*split_host_port(route.address), _Outgoing(header, handler), timeout)
 
 
 class _Listener:

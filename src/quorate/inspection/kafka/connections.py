@@ -109,12 +109,12 @@ class _BrokerEnvironment(AsyncioEnvironment):
         self._login = login
         self.failure = ""
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         assert isinstance(handler, NodeConnection)
         watched: Handler = WatchedHandler(handler, self._failed)
         if self._login is not None:
-            watched = SaslClientAuthenticator(self, watched, self._login, timeout_ms, handler)
-        super().connect(host, port, watched, timeout_ms)
+            watched = SaslClientAuthenticator(self, watched, self._login, timeout, handler)
+        super().connect(host, port, watched, timeout)
 
     def _failed(self, reason: str) -> None:
         self.failure = reason

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
+from quorate.common.time_units import HOUR, MILLISECOND
 from quorate.kafka.config.definitions import ConfigDef, ConfigKey, broker
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
@@ -13,7 +14,7 @@ interval.ms int 300000
 match list ""
 metrics list ""
 """
-_INTERVAL_MIN, _INTERVAL_MAX = 100, 3_600_000
+_INTERVAL_MIN, _INTERVAL_MAX = 100 * MILLISECOND, 1 * HOUR
 _MATCH_KEYS: Final = (
     "client_instance_id",
     "client_id",
@@ -91,8 +92,8 @@ def check_client_metrics(settings: Mapping[str, str]) -> None:
         if name not in known:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown client metrics configuration: {name}")
         value = known[name].parse(text)
-        if name == "interval.ms" and not _INTERVAL_MIN <= value <= _INTERVAL_MAX:
-            limits = f"between {_INTERVAL_MIN} and {_INTERVAL_MAX} (1 hour)"
+        if name == "interval.ms" and not _INTERVAL_MIN <= value * MILLISECOND <= _INTERVAL_MAX:
+            limits = f"between {_INTERVAL_MIN // MILLISECOND} and {_INTERVAL_MAX // MILLISECOND} (1 hour)"
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Invalid value {text} for {name}, interval must be {limits}")
         if name == "match":
             for pattern in value:

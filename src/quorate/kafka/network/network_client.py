@@ -81,7 +81,7 @@ class NodeConnection(BaseHandler):
         self._reauthenticate: Callable[[], None] | None = None
         self._reauthenticate_at = 0
         self._reauthenticating = False
-        env.connect(*address, self, timeout // MILLISECOND)
+        env.connect(*address, self, timeout)
 
     def send_request(self, api: Api, version: int, message: Message, callback: ResponseHandler) -> None:
         """Send a request. Raises LocalProtocolError if ``message`` cannot be encoded."""

@@ -117,7 +117,7 @@ class SaslClientAuthenticator:
     """
 
     def __init__(
-        self, env: Environment, handler: Handler, login: Login, timeout_ms: int, client: NodeConnection | None
+        self, env: Environment, handler: Handler, login: Login, timeout: int, client: NodeConnection | None
     ) -> None:
         self._env = env
         self._handler = handler
@@ -125,7 +125,7 @@ class SaslClientAuthenticator:
         self._client = client
         self._failure = ""
         self._authentication: Authentication
-        self._timeout = max(timeout_ms * MILLISECOND, _MIN_TIMEOUT)
+        self._timeout = max(timeout, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)
         self._pending: tuple[Api, int]
         """The request in flight, and its version."""

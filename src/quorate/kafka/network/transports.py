@@ -64,12 +64,12 @@ class _PeerEnvironment:
         self._reported: dict[tuple[str, int, str], tuple[int, int]] = {}
         """The first time and the count of each recent failure, by host, port and reason."""
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         watched: Handler = WatchedHandler(handler, partial(self._report, host, port))
         if self._login is not None:
             client = handler if isinstance(handler, NodeConnection) else None
-            watched = SaslClientAuthenticator(self._env, watched, self._login, timeout_ms, client)
-        self._env.connect(host, port, watched, timeout_ms)
+            watched = SaslClientAuthenticator(self._env, watched, self._login, timeout, client)
+        self._env.connect(host, port, watched, timeout)
 
     def _report(self, host: str, port: int, reason: str) -> None:
         now = self.now()

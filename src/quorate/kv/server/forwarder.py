@@ -111,7 +111,7 @@ class Forwarder:
         channel = self._channels.get(address)
         if channel is None or channel.is_closed:
             channel = self._channels[address] = _Channel(self._env, self._keys)
-            self._env.connect(*split_host_port(address), channel, _CONNECT_TIMEOUT // MILLISECOND)
+            self._env.connect(*split_host_port(address), channel, _CONNECT_TIMEOUT)
         channel.request(op, body, callback, lambda: self._service.leader == leader)
 
     def close(self) -> None:

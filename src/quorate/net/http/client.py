@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.net.http.server_state import IDLE_TIMEOUT
 
@@ -115,7 +115,7 @@ class Exchange(BaseHandler):
         target: str,
         headers: Sequence[tuple[str, str]],
         body: bytes,
-        timeout_ms: int,
+        timeout: int,
         callback: ResponseCallback,
         body_max: int = BODY_MAX,
         *,
@@ -129,14 +129,14 @@ class Exchange(BaseHandler):
             fields.append(("connection", "close"))
         self._env = env
         self._head = method, target, fields
-        self._timeout = timeout_ms * MILLISECOND
+        self._timeout = timeout
         self._request = self._encode(body)
         self._callback: ResponseCallback | None = callback
         self._body_max = body_max
         self._connection: Connection | None = None
         self._sent = env.now()
         self._timer: Timer | None = env.call_at(self._sent + self._timeout, self._on_timeout)
-        env.connect(*address, self, timeout_ms)
+        env.connect(*address, self, timeout)
 
     @property
     def response(self) -> ClientProtocol:

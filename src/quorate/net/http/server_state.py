@@ -5,7 +5,7 @@ from typing import Protocol
 
 from quorate.common.environment import Environment
 from quorate.common.internal_errors import Watchdog
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.fast_parser import HeadCache
 from quorate.net.http.message import OversizeHandler, Pending, Router, error_response, http_date
@@ -40,7 +40,7 @@ class ServerState:
         *,
         max_body: int = MAX_BODY_BYTES,
         on_oversize: OversizeHandler | None = None,
-        idle_ms: int = IDLE_TIMEOUT // MILLISECOND,
+        idle: int = IDLE_TIMEOUT,
         max_connections: int = 256,
         backlog: Backlog | None = None,
     ) -> None:
@@ -51,7 +51,7 @@ class ServerState:
         self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
         self.on_oversize = on_oversize
-        self.idle = idle_ms * MILLISECOND
+        self.idle = idle
         self.max_connections = max_connections
         self.connections = 0
         self.limiter = AddressLimiter()

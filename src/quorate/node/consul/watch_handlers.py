@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.agent.watches import Watches
 from quorate.consul.config.model import HttpHandler, WatchConfig
@@ -70,4 +71,4 @@ class WatchHandlers:
         overridden = {name.lower() for name in handler.header}
         headers = {**{name: value for name, value in own.items() if name.lower() not in overridden}, **handler.header}
         definition = {"method": handler.method, "header": headers, "body": data.decode()}
-        return HttpCheck(self._env, secured, handler.url, definition, int(handler.timeout * 1000), _OUTPUT_MAX, done)
+        return HttpCheck(self._env, secured, handler.url, definition, int(handler.timeout * SECOND), _OUTPUT_MAX, done)

@@ -154,10 +154,10 @@ class _QuorumEnvironment(DelegatingEnvironment):
         self._listener.port = bound.address[1]
         return bound
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         for node_id, address in self._addresses.items():
             if host == placeholder(node_id):
-                super().connect(*address, handler, timeout_ms)
+                super().connect(*address, handler, timeout)
                 return
         self.call_soon(lambda: handler.closed("ZooKeeper does not have the address of this broker"))
 

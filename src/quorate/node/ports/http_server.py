@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.origin_check import OriginCheck
@@ -43,7 +43,7 @@ def create_http_server(
         route if hosts is None else OriginCheck(hosts, hosts_setting, short_names=True).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
-        idle_ms=_IDLE_TIMEOUT // MILLISECOND,
+        idle=_IDLE_TIMEOUT,
         max_connections=_CONNECTIONS_MAX,
         backlog=backlog,
     )

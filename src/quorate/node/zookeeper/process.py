@@ -235,9 +235,7 @@ class MemberProcess:
         self, env: AsyncioEnvironment, router: Router, on_oversize: OversizeHandler | None = None
     ) -> Listeners:
         idle = self._config.admin_idle_timeout
-        server = HttpServer(
-            env, router, on_oversize=on_oversize, idle_ms=idle if idle > 0 else _FOR_EVER // MILLISECOND
-        )
+        server = HttpServer(env, router, on_oversize=on_oversize, idle=idle * MILLISECOND if idle > 0 else _FOR_EVER)
         self._listeners.append(Listeners(env, server.accept))
         return self._listeners[-1]
 

@@ -69,10 +69,10 @@ class _TcpCheck(BaseHandler):
     """Opens a TCP connection and closes it at once."""
 
     def __init__(
-        self, env: Environment, address: tuple[str, int], timeout_ms: int, callback: Callable[[str], None]
+        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str], None]
     ) -> None:
         self._callback: Callable[[str], None] | None = callback
-        env.connect(*address, self, timeout_ms)
+        env.connect(*address, self, timeout)
 
     def cancel(self) -> None:
         self._callback = None
@@ -177,7 +177,7 @@ class _Probe:
 
     @property
     def _timeout(self) -> int:
-        return self.check.timeout_ms or _TIMEOUT // MILLISECOND
+        return self.check.timeout_ms * MILLISECOND or _TIMEOUT
 
     def _connect(self) -> None:
         """Start a TCP, gRPC or HTTP/2 ping check. Raises ValueError."""
@@ -212,12 +212,12 @@ class _Probe:
             if size > len(output):
                 text = f"Captured {len(output)} of {size} bytes\n...\n{text}"
             if status is None:
-                late = f"Timed out ({format_duration(self._timeout * MILLISECOND)}) running check"
+                late = f"Timed out ({format_duration(self._timeout)}) running check"
                 text = f"{late}\n\n{text}" if text else late
             self._result(CRITICAL if status is None else _BY_STATUS.get(status, CRITICAL), text)
 
         self._running = self._probes.script(
-            [str(word) for word in args], self._timeout, output_limit(self.check), callback
+            [str(word) for word in args], self._timeout // MILLISECOND, output_limit(self.check), callback
         )
 
     def _result(self, status: str, output: str) -> None:

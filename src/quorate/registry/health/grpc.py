@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import Connection, Environment, Timer
-from quorate.common.time_units import MILLISECOND
 
 ALPN: Final = "h2"
 """The protocol to offer over TLS. gRPC servers close a connection that does not negotiate it (RFC 9113, 3.2)."""
@@ -54,9 +53,9 @@ class _Http2Check:
         self._message = b""
         self._timer: Timer | None = None
 
-    def _start(self, env: Environment, address: tuple[str, int], timeout_ms: int) -> None:
-        self._timer = env.call_at(env.now() + timeout_ms * MILLISECOND, self._on_timeout)
-        env.connect(*address, self, timeout_ms)
+    def _start(self, env: Environment, address: tuple[str, int], timeout: int) -> None:
+        self._timer = env.call_at(env.now() + timeout, self._on_timeout)
+        env.connect(*address, self, timeout)
 
     def cancel(self) -> None:
         """Abort the call without calling the callback."""
@@ -142,11 +141,11 @@ class PingCheck(_Http2Check):
     """Sends a PING frame, and succeeds when the server acknowledges it."""
 
     def __init__(
-        self, env: Environment, address: tuple[str, int], timeout_ms: int, callback: Callable[[str], None]
+        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str], None]
     ) -> None:
         super().__init__(callback)
         self._http2.ping(bytes(8))
-        self._start(env, address, timeout_ms)
+        self._start(env, address, timeout)
 
 
 class GrpcCheck(_Http2Check):
@@ -157,7 +156,7 @@ class GrpcCheck(_Http2Check):
         address: The server's host and port.
         service: The gRPC service to check; empty for the whole server.
         scheme: "http" or "https".
-        timeout_ms: The timeout of the whole call.
+        timeout: The timeout of the whole call.
         callback: Called once, with an empty string if the service is serving and with the reason otherwise.
 
     Raises:
@@ -170,7 +169,7 @@ class GrpcCheck(_Http2Check):
         address: tuple[str, int],
         service: str,
         scheme: str,
-        timeout_ms: int,
+        timeout: int,
         callback: Callable[[str], None],
     ) -> None:
         if len(service) > _SERVICE_MAX:
@@ -187,7 +186,7 @@ class GrpcCheck(_Http2Check):
         ]
         self._http2.send_headers(_STREAM, headers)
         self._http2.send_data(_STREAM, _health_check_request(service), end_stream=True)
-        self._start(env, address, timeout_ms)
+        self._start(env, address, timeout)
 
 
 def _error_of(message: bytes) -> str:

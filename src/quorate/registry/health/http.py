@@ -43,7 +43,7 @@ class HttpCheck:
         secured: Returns the environment that opens TLS connections.
         url: The URL to request. Its credentials never appear in the output.
         definition: The check's ``method``, ``header``, ``body`` and ``disable_redirects``.
-        timeout_ms: The timeout of all requests together.
+        timeout: The timeout of all requests together.
         output_max: How many bytes from the end of the response body the output shows.
         callback: Called once, with the check's status and output. ``start`` may call it at once.
     """
@@ -54,7 +54,7 @@ class HttpCheck:
         secured: Callable[[], Environment],
         url: str,
         definition: Mapping[str, Any],
-        timeout_ms: int,
+        timeout: int,
         output_max: int,
         callback: Callable[[str, str], None],
     ) -> None:
@@ -72,7 +72,7 @@ class HttpCheck:
             if name.lower() not in _FRAMING_HEADERS
         ]
         self._follow = not definition.get("disable_redirects")
-        self._deadline = env.now() + timeout_ms * MILLISECOND
+        self._deadline = env.now() + timeout
         self._output_max = output_max
         self._callback = callback
         self._title = f"HTTP {self._method} {split_credentials(url)[0]}"
@@ -100,11 +100,11 @@ class HttpCheck:
         headers = [*missing.values(), *[header for header in self._headers if header[0].lower() not in missing]]
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=punctuation)
         env = self._secured() if parts.scheme == "https" else self._env
-        timeout_ms = max((self._deadline - env.now()) // MILLISECOND, 1)
+        timeout = max(self._deadline - env.now(), MILLISECOND)
         self._requests += 1
         try:
             self._exchange = Exchange(
-                env, address, self._method, target, headers, self._body, timeout_ms, self._on_response, _BODY_MAX
+                env, address, self._method, target, headers, self._body, timeout, self._on_response, _BODY_MAX
             )
         except ValueError as error:
             self._callback(CRITICAL, f"{self._title}: {error}")

@@ -17,7 +17,7 @@ from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.environment import Handler, next_multiple
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error
@@ -229,14 +229,14 @@ class AsyncioEnvironment:
         self._start(listener.serve(self.loop, lambda: Stream(accept), BACKLOG))
         return listener
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        self._start(self._connect(host, port, handler, timeout_ms))
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
+        self._start(self._connect(host, port, handler, timeout))
 
-    async def _connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    async def _connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:  # noqa: ASYNC109
         tls = self._connecting
         stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
+            async with asyncio.timeout(timeout / SECOND):
                 transport, _ = await resolver.connect(
                     host, lambda ip: self.loop.create_connection(lambda: stream, ip, port)
                 )
@@ -245,7 +245,7 @@ class AsyncioEnvironment:
                 await stream.ready()
             return
         except TimeoutError:
-            reason = f"no connection within {timeout_ms} ms"
+            reason = f"no connection within {timeout // MILLISECOND} ms"
         except (OSError, ValueError, UnicodeError) as error:
             reason = describe_error(error)
         except asyncio.CancelledError:

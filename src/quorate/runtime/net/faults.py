@@ -440,9 +440,9 @@ class FaultyEnvironment(AsyncioEnvironment):
 
         return super().listen(host, port, accept if members else gated, backlog, members=members)
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         if self.faults.cut(port):
-            late = f"no connection within {timeout_ms} ms"
-            self.loop.call_later(timeout_ms / 1000, handler.closed, late)
+            late = f"no connection within {timeout // MILLISECOND} ms"
+            self.loop.call_later(timeout / SECOND, handler.closed, late)
         else:
-            super().connect(host, port, _Proxy(self.faults, handler, port), timeout_ms)
+            super().connect(host, port, _Proxy(self.faults, handler, port), timeout)

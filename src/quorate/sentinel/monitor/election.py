@@ -43,8 +43,6 @@ from quorate.sentinel.monitor.services import Services
 
 _DOUBLINGS_MAX = 5
 EPOCH_LEAP = (1000, 100_000)
-RETRY_MIN, RETRY_MAX = 20, 300
-"""The range of the delay before the next attempt after a lost election, in milliseconds."""
 
 
 class ElectionListener(Protocol):
@@ -270,7 +268,8 @@ class Election:
         so does a vote for another candidate.
         """
         self._master.requesting_votes = False
-        delay = timings.VOTE_GRACE + self._env.random.randint(RETRY_MAX, 2 * RETRY_MAX) * MILLISECOND
+        longest_ms = timings.VOTE_RETRY_MAX // MILLISECOND
+        delay = timings.VOTE_GRACE + self._env.random.randint(longest_ms, 2 * longest_ms) * MILLISECOND
         self._state.step_at(self._env.now() + delay, self._repeat)
 
     def _repeat(self) -> None:
@@ -284,7 +283,7 @@ class Election:
 
     def _not_elected(self) -> None:
         self._master.lost_votes += 1
-        wait = self._env.random.randint(RETRY_MIN, RETRY_MAX)
+        wait = self._env.random.randint(timings.VOTE_RETRY_MIN // MILLISECOND, timings.VOTE_RETRY_MAX // MILLISECOND)
         self._listener.not_elected(wait)
 
     def _leap_epoch(self) -> None:

@@ -17,7 +17,7 @@ Differences from Redis Sentinel:
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
@@ -51,7 +51,7 @@ from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
-POLL_MIN, POLL_MAX = 10, 1000
+POLL_MIN, POLL_MAX = 10 * MILLISECOND, 1 * SECOND
 """The range of the INFO interval while a change is expected, in milliseconds."""
 
 
@@ -80,7 +80,7 @@ class Failover:
         delay = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
         replica.polls += 1
         self._heartbeat.request_info_in(replica, delay)
-        self._state.step_at(self._env.now() + delay * MILLISECOND, action)
+        self._state.step_at(self._env.now() + delay, action)
 
     def would_undo(self, found: list[RedisReplica]) -> bool:
         """Return whether SENTINEL FAILOVER with the candidates ``found`` would only undo the last failover."""
@@ -207,7 +207,7 @@ class Failover:
             if master.handover:
                 # The master works, so it is not given up for a server that is detached, does not reply, or has not
                 # replicated since its start. A replica that has every write takes precedence over the priorities.
-                recent = started_at - POLL_MAX * MILLISECOND
+                recent = started_at - POLL_MAX
                 found = [one for one in found if self._switchover.attached(one) and one.info_at >= recent]
                 found = [one for one in found if one.report.link_up or one.report.link_was_up]
                 found.sort(key=lambda one: (*suspect(one), one.replid != master.replid or one.offset < master.offset))
@@ -247,7 +247,7 @@ class Failover:
             return
         if not link.connected_since(replica.info_at):  # It may have restarted. A new connection starts with INFO.
             if not self._expired(replica):
-                self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
+                self._state.step_at(self._env.now() + POLL_MIN, self.promote)
             return
         if not has_synced(replica):
             if master.handover or replica not in self.eligible():
@@ -427,7 +427,7 @@ class Failover:
                     replica.polls += 1
                     self._heartbeat.request_info_in(replica, wait)
                     delay = min(delay, wait)
-            when = now + delay * MILLISECOND
+            when = now + delay
             self._state.step_at(when if master.switched else min(when, announce_at), self.proceed)
 
     def _announce(self) -> None:

@@ -292,15 +292,15 @@ class Heartbeat:
                 # After a switch, the link belongs to another record of the same server.
                 self._listener.info(link.users[0], reply, info_sent_at)
             elif isinstance(reply, str) and reply.startswith("BUSY"):
-                self.request_info_in(instance, INFO_PERIOD_FAST // MILLISECOND)
+                self.request_info_in(instance, INFO_PERIOD_FAST)
             if done is not None:
                 done(received)
 
         return link.send(on_reply, "INFO")
 
-    def request_info_in(self, instance: Instance, delay_ms: int) -> None:
-        """Send the next INFO in at most ``delay_ms`` milliseconds."""
-        due = self._env.now() + delay_ms * MILLISECOND
+    def request_info_in(self, instance: Instance, delay: int) -> None:
+        """Send the next INFO after at most ``delay``."""
+        due = self._env.now() + delay
         if due < instance.link.info_due:
             instance.link.info_due = due
             self.arm(instance.link)

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from functools import partial
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE
@@ -90,11 +90,11 @@ class InfoHandler:
                 syncing = not has_synced(instance) and not instance.master.flags & S_DOWN
                 self._heartbeat.request_info_in(
                     instance,
-                    timings.LOADING_INFO_PERIOD // MILLISECOND if syncing else timings.INFO_PERIOD_FAST // MILLISECOND,
+                    timings.LOADING_INFO_PERIOD if syncing else timings.INFO_PERIOD_FAST,
                 )
             if instance.stranger:
                 # If the operator attaches it, only an INFO from before the master's failure can show that.
-                self._heartbeat.request_info_in(instance, timings.INFO_PERIOD_FAST // MILLISECOND)
+                self._heartbeat.request_info_in(instance, timings.INFO_PERIOD_FAST)
             elif instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._track_replicas(instance.master, info)
@@ -108,9 +108,7 @@ class InfoHandler:
         if not self._tilt.beat():
             return
         if info.loading:
-            self._heartbeat.request_info_in(
-                instance, timings.LOADING_INFO_PERIOD // MILLISECOND
-            )  # A loading server rejects SLAVEOF.
+            self._heartbeat.request_info_in(instance, timings.LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
         elif isinstance(instance, RedisReplica) and not instance.stranger:
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
@@ -170,16 +168,16 @@ class InfoHandler:
         if master.config.strict or not self._may_repair(replica, now):
             return
         if replica.rejections and now < replica.convert_at:
-            self._heartbeat.request_info_in(replica, (replica.convert_at - now) // MILLISECOND + 1)
+            self._heartbeat.request_info_in(replica, ((replica.convert_at - now) // MILLISECOND + 1) * MILLISECOND)
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
         replaced = replica.is_former_master and (_just_replaced(replica, now) or self._confirmed(master, replica))
         if waited or replaced:
             self._convert(replica)
-            self._heartbeat.request_info_in(replica, 1000 if replica.report.failing_over else 100)
+            self._heartbeat.request_info_in(replica, SECOND if replica.report.failing_over else 100 * MILLISECOND)
         elif replica.is_former_master:
-            self._heartbeat.request_info_in(replica, 100)
+            self._heartbeat.request_info_in(replica, 100 * MILLISECOND)
 
     def _convert(self, replica: RedisReplica) -> None:
         """Demote the server. INFO goes in the same write as SLAVEOF, to get the server's final offset."""
@@ -216,7 +214,7 @@ class InfoHandler:
         if _just_replaced(replica, now) and not replica.follows(master.address, self._resolver):
             if self._guard.may_reconfigure(replica):
                 replicaof.follow(self._config, replica, master.address)
-            self._heartbeat.request_info_in(replica, 100)
+            self._heartbeat.request_info_in(replica, 100 * MILLISECOND)
         elif replica.flags & RECONF:
             self._machines[master].replica_reported(replica)
         elif master.config.strict:
@@ -231,11 +229,11 @@ class InfoHandler:
                     replica.conf_changed_at = now
                     self._events.emit_for(NOTICE, "+fix-slave-config", replica)
             elif left_behind:
-                self._heartbeat.request_info_in(replica, 200)
+                self._heartbeat.request_info_in(replica, 200 * MILLISECOND)
 
     def _may_repair(self, replica: RedisReplica, now: int) -> bool:
         """Return whether a server with a wrong role or master may be repaired. It is polled often until it is."""
-        self._heartbeat.request_info_in(replica, timings.INFO_PERIOD_FAST // MILLISECOND)
+        self._heartbeat.request_info_in(replica, timings.INFO_PERIOD_FAST)
         return self._master_looks_sane(replica.master, now) and self._guard.may_reconfigure(replica)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:

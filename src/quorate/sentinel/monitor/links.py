@@ -22,6 +22,7 @@ from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
+from quorate.sentinel.timings import LINK_TIMEOUT_MAX, LINK_TIMEOUT_MIN
 
 CHANNEL = "__sentinel__:hello"
 PENDING_MAX = 100
@@ -370,7 +371,8 @@ class Link(Generic[User]):
 
     def _dial(self, channel: LinkConnection[User]) -> None:
         user = self.users[0]
-        self._env.connect(user.address.ip, user.address.port, channel, min(max(user.down_after_ms, 1000), 5000))
+        timeout = min(max(user.down_after_ms * MILLISECOND, LINK_TIMEOUT_MIN), LINK_TIMEOUT_MAX)
+        self._env.connect(user.address.ip, user.address.port, channel, timeout)
 
     def authenticate(self, channel: LinkConnection[User], subscribing: bool) -> bool:
         """Authenticate and name a new connection. Return False if it is no longer needed."""

@@ -64,7 +64,7 @@ class Client(BaseHandler):
         host, port = self.servers[self.next_server]
         self.next_server = (self.next_server + 1) % len(self.servers)
         timeout_ms = max(self.session.timeout_ms // len(self.servers), 1)
-        self._environment.connect(host, port, self, timeout_ms)
+        self._environment.connect(host, port, self, timeout_ms * MILLISECOND)
 
     def send(self, request: Request, done: Done) -> None:
         """Send a request.

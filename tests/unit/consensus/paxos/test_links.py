@@ -57,7 +57,7 @@ class Member(Clock):
         self._accept = accept
         return self.listener
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.dials.append(handler)
 
     def link_up(self, sid: int) -> None:

@@ -79,7 +79,7 @@ class Ports(Clock):
         self.ports[host, port] = accept
         return _Port(self, (host, port))
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.dials.append((host, handler))
 
     @property

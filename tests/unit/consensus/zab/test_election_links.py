@@ -41,7 +41,7 @@ class Network(Clock):
         self._accept.append(accept)
         return Port()
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         def connected() -> None:
             if Line(self, handler).sent:
                 self._after(1, self.replace_link)

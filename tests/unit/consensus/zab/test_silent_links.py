@@ -26,7 +26,7 @@ class Member(Clock):
         self.links = ElectionLinks(self, 2, lambda sid, vote: None, lambda sids: None)
         self.links.connect({sid: [Address(host, 3888) for host in hosts] for sid, hosts in ((1, theirs), (2, own))})
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.dialled += host
         self.link = handler
         Line(self, handler)

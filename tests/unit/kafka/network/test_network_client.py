@@ -15,7 +15,7 @@ from quorate.kafka.protocol import Api, Message, encode_response, read_header
 class FakeEnvironment(Clock):
     """An environment that records the handler of the last connection attempt."""
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.handler = handler
 
 

@@ -69,7 +69,7 @@ class Network(VirtualTime):
         super().__init__(scheduler, scheduler.now)
         self.links: list[Link] = []
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.links.append(Link(self, host, handler))
 
 

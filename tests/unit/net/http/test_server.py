@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from quorate.common.disk import File
 from quorate.common.environment import Handler, Listener, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.net.http.connection import HttpConnection
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
 from quorate.net.http.parser import MAX_HEADER_BYTES
@@ -65,7 +65,7 @@ class World:
     ) -> Listener:
         raise NotImplementedError("links are made by the test")
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+    def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         raise NotImplementedError("links are made by the test")
 
     def waiting(self) -> int:
@@ -194,11 +194,11 @@ def start(
     router: Router = echo,
     *,
     max_body: int = MAX_BODY_BYTES,
-    idle_ms: int = IDLE_TIMEOUT // MILLISECOND,
+    idle: int = IDLE_TIMEOUT,
     max_connections: int = 256,
 ) -> tuple[World, HttpServer, Client]:
     world = World()
-    server = HttpServer(world, router, max_body=max_body, idle_ms=idle_ms, max_connections=max_connections)
+    server = HttpServer(world, router, max_body=max_body, idle=idle, max_connections=max_connections)
     return world, server, Client(server)
 
 
@@ -392,7 +392,7 @@ def test_pipelined_failure_does_not_raise_in_previous_responder() -> None:
 
 
 def test_an_idle_connection_is_dropped() -> None:
-    world, server, client = start(idle_ms=1000)
+    world, server, client = start(idle=SECOND)
     world.pass_time(0.9)
     client.get("/")
     world.pass_time(0.9)
@@ -404,7 +404,7 @@ def test_an_idle_connection_is_dropped() -> None:
 
 
 def test_slow_request_is_dropped() -> None:
-    world, _, client = start(idle_ms=1000)
+    world, _, client = start(idle=SECOND)
     for byte in b"GET / HTTP/1.1\r":
         client.raw(bytes([byte]))
         world.pass_time(0.1)
@@ -412,7 +412,7 @@ def test_slow_request_is_dropped() -> None:
 
 
 def test_client_that_does_not_read_last_response_is_dropped() -> None:
-    world, _, client = start(idle_ms=1000)
+    world, _, client = start(idle=SECOND)
     client.get("/", ("Connection", "close"))
     assert client.link.state == "closed"
     world.pass_time(1.1)
@@ -428,7 +428,7 @@ def test_pending_response_keeps_pipeline_order() -> None:
             return waiting[-1]
         return Response(200, request.path.encode())
 
-    world, _, client = start(router, idle_ms=1000)
+    world, _, client = start(router, idle=SECOND)
     client.raw(b"GET /wait HTTP/1.1\r\nHost: h\r\n\r\nGET /after HTTP/1.1\r\nHost: h\r\n\r\n")
     assert client.link.sent == b""
     assert not client.link.is_reading(), "pipelined requests are not read yet"
@@ -467,7 +467,7 @@ def test_disconnect_cancels_pending_response() -> None:
 
 
 def test_slow_reader_is_paused_and_then_dropped() -> None:
-    world, _, client = start(idle_ms=1000)
+    world, _, client = start(idle=SECOND)
     client.link.slow = True
     request = b"GET /%d HTTP/1.1\r\nHost: h\r\n\r\n"
     client.raw(b"".join(request % number for number in range(5)))

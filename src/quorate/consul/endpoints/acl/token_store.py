@@ -184,14 +184,14 @@ class TokenStore:
             for id_ in (ANONYMOUS_ID, *self._authorizers):
                 self._refresh(id_)
 
-    def _schedule(self, id_: str, min_delay_ms: int = 0) -> None:
+    def _schedule(self, id_: str, min_delay: int = 0) -> None:
         """Set or cancel the timer of a token."""
         if (timer := self._timers.pop(id_, None)) is not None:
             timer.cancel()
         env, token = self._backend.env, self.tokens.get(id_, {})
         if "ExpirationTime" in token:
-            delay_ms = max(int(expires_ms(token)) - env.wall_ms(), min_delay_ms)
-            self._timers[id_] = env.call_at(env.now() + delay_ms * MILLISECOND, partial(self._expire, id_))
+            delay = max((int(expires_ms(token)) - env.wall_ms()) * MILLISECOND, min_delay)
+            self._timers[id_] = env.call_at(env.now() + delay, partial(self._expire, id_))
 
     def _expire(self, id_: str) -> None:
         """End the permissions of an expired token's blocking queries. The leader also deletes the token."""
@@ -203,7 +203,7 @@ class TokenStore:
         registry, is_expired = self._backend.registry, self.token(id_) is None
         if not registry.stopped:
             # The wall clock may have been set back, and the deletion may fail or fall to another leader.
-            self._schedule(id_, _DELETE_RETRY_DELAY // MILLISECOND if is_expired else 1)
+            self._schedule(id_, _DELETE_RETRY_DELAY if is_expired else MILLISECOND)
             self._refresh(id_)
             if is_expired and registry.service.leading:
                 registry.transact(plan, lambda error: None)

@@ -6,7 +6,7 @@ Clients see the events, hellos and scripts of the default mode, because ``Failov
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.time_units import MILLISECOND, MINUTE
+from quorate.common.time_units import MINUTE
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover import Failover
@@ -222,4 +222,4 @@ class StrictMode:
         requests = [command(*words) for words in (leader.link.login(), name, ("SENTINEL", *arguments)) if words]
         pipeline: Pipeline = Pipeline(lambda: pipeline.send(requests, lambda replies: finish(replies[-1])), finish)
         timer = self._env.call_at(self._env.now() + FORWARD_TIMEOUT, finish)
-        self._env.connect(leader.address.ip, leader.address.port, pipeline, LINK_TIMEOUT_MAX // MILLISECOND)
+        self._env.connect(leader.address.ip, leader.address.port, pipeline, LINK_TIMEOUT_MAX)

@@ -188,16 +188,14 @@ class Session:
     def maintain(self) -> None:
         """Open a missing connection, and close one that is silent or leads to an outdated address."""
         now, address = self._env.now(), self.instance.address
-        timeout_ms = min(
-            max(self.instance.down_after_ms, LINK_TIMEOUT_MIN // MILLISECOND), LINK_TIMEOUT_MAX // MILLISECOND
-        )
+        timeout = min(max(self.instance.down_after_ms * MILLISECOND, LINK_TIMEOUT_MIN), LINK_TIMEOUT_MAX)
         if self._pipeline is not None:
-            silent = self._pipeline.batches and now - self._waiting_since > timeout_ms * MILLISECOND
+            silent = self._pipeline.batches and now - self._waiting_since > timeout
             if silent or address.ip != self._ip:
                 self.close()
         elif self._link.usable and now >= self.retry_at:
             self._pipeline, self._ip = Pipeline(self._identify, self._lost), address.ip
-            self._env.connect(address.ip, address.port, self._pipeline, timeout_ms)
+            self._env.connect(address.ip, address.port, self._pipeline, timeout)
 
     def close(self, delay: int = RECONNECT_DELAY) -> None:
         if self._pipeline is not None:
