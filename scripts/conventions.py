@@ -92,6 +92,10 @@ NOT_PORTABLE = re.compile(
 """Names that some supported system lacks, or that do something else there. ``os.fsync`` is not durable on macOS."""
 MOUNT_TABLE = PACKAGE / "common/mounts.py"
 """This module names a file in /proc, but does no I/O, and is only used in containers."""
+TIME_UNITS = PACKAGE / "common/time_units.py"
+UNIT = re.compile(r"_?((NANO|MICRO|MILLI)?SECONDS?|MINUTE|HOUR|DAY|[NUM]S)")
+UNIT_SUFFIX = re.compile(r"(?<!_PER)_([NUM]?S|SECS|(NANO|MICRO|MILLI)(SECOND)?S|SECONDS|MINUTES|HOURS)(_M(IN|AX))?$")
+"""A rate such as ``ENTRIES_PER_MS`` is not a duration."""
 
 Problem = tuple[Path, int, str]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -164,6 +168,15 @@ def check_portability(path: Path, tree: ast.AST) -> Iterator[Problem]:
             continue
         for name in filter(NOT_PORTABLE.fullmatch, names):
             yield path, node.lineno, f"{name} is not portable; use or extend {PLATFORM_MODULE.name}"
+
+
+def check_durations(path: Path, tree: ast.AST) -> Iterator[Problem]:
+    """Only one module defines the units of time, and the package's constants are written with them."""
+    for name, line in identifiers(tree):
+        if UNIT.fullmatch(name):
+            yield path, line, f"{name} defines a unit of time again; expected an import from {TIME_UNITS.name}"
+        elif name.isupper() and UNIT_SUFFIX.search(name) and path.is_relative_to(PACKAGE):
+            yield path, line, f"{name} has a unit in its name; expected a duration such as TIMEOUT = 5 * SECOND"
 
 
 @dataclass(frozen=True)
@@ -310,6 +323,8 @@ def check_package() -> Iterator[Problem]:
         yield from check_patterns(path, source)
         if path != PLATFORM_MODULE:
             yield from check_portability(path, tree)
+        if path != TIME_UNITS:
+            yield from check_durations(path, tree)
         if is_core(path):
             yield from check_determinism(path, tree)
         modules[path.parent] += path.name != "__init__.py"

@@ -10,7 +10,7 @@ from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING, environment
 from quorate.zookeeper.admin.metrics import exposition, monitor
-from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, BufferStats, ServerStats
+from quorate.zookeeper.server.stats import OPERATIONS, TIME_SCALE, BufferStats, ServerStats
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
 
 COMMAND_URL = "/commands"
@@ -387,7 +387,7 @@ def _address(address: tuple[str, int]) -> str:
 
 
 def _ms(nanoseconds: int) -> int:
-    return int(nanoseconds * MILLISECONDS)
+    return int(nanoseconds * TIME_SCALE)
 
 
 _MUTATING_COMMANDS = ("connection_stat_reset", "observer_connection_stat_reset", "set_trace_mask", "stat_reset")

@@ -9,7 +9,7 @@ from datetime import date
 
 from quorate.common import internal_errors
 from quorate.zookeeper.admin.metrics import monitor
-from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS
+from quorate.zookeeper.server.stats import OPERATIONS, TIME_SCALE
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
 
 _MASK_BYTES = 8
@@ -289,7 +289,7 @@ def _hex(value: int) -> str:
 
 
 def _ms(nanoseconds: int) -> int:
-    return int(nanoseconds * MILLISECONDS)
+    return int(nanoseconds * TIME_SCALE)
 
 
 def _address(address: tuple[str, int]) -> str:

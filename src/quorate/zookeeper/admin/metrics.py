@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from quorate.common import internal_errors
 from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
-from quorate.zookeeper.server.stats import MILLISECONDS, QUANTILES, Summary
+from quorate.zookeeper.server.stats import QUANTILES, TIME_SCALE, Summary
 from quorate.zookeeper.server.status import VERSION, MemberView, Role
 
 PEER_STATES = {
@@ -113,7 +113,7 @@ def _monitor_summary(summary: Summary) -> list[tuple[str, Number]]:
         (f"cnt_{name}", histogram.count),
         (f"sum_{name}", int(histogram.total * scale)),
     ]
-    if scale == MILLISECONDS:
+    if scale == TIME_SCALE:
         # 0.999 becomes p999.
         values += [(f"p{str(q)[2:].ljust(2, '0')}_{name}", int(histogram.quantile(q) * scale)) for q in QUANTILES]
     return values

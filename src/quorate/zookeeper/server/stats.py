@@ -13,11 +13,12 @@ Latencies are recorded in nanoseconds and reported in milliseconds, as in Apache
 from typing import NamedTuple
 
 from quorate.common.histogram import Histogram
+from quorate.common.time_units import MILLISECOND
 from quorate.zookeeper.protocol.constants import Event, Op
 from quorate.zookeeper.tree.data_tree import TtlCounts
 
-MILLISECONDS = 1e-6
-"""The number of milliseconds in a nanosecond."""
+TIME_SCALE = 1 / MILLISECOND
+"""The factor that converts a duration to the milliseconds that ZooKeeper reports."""
 
 QUANTILES = (0.5, 0.95, 0.99, 0.999)
 
@@ -326,11 +327,11 @@ class ServerStats:
         return counted + [(name, 0) for name in UNUSED_COUNTERS]
 
     def summaries(self) -> list[Summary]:
-        measured = [Summary(name, getattr(self, name), MILLISECONDS) for name in (*LATENCIES, *COMBINED)]
+        measured = [Summary(name, getattr(self, name), TIME_SCALE) for name in (*LATENCIES, *COMBINED)]
         measured += [Summary(name, getattr(self, name), 1) for name in AMOUNTS]
         by_name = {summary.name: summary for summary in measured}
         measured += [by_name[other]._replace(name=name) for name, other in ALIASES.items()]
-        return measured + [Summary(name, _EMPTY, MILLISECONDS) for name in UNUSED_SUMMARIES]
+        return measured + [Summary(name, _EMPTY, TIME_SCALE) for name in UNUSED_SUMMARIES]
 
     def op_counts(self) -> list[tuple[str, int]]:
         """Return Apache's op_count metrics, followed by the total."""
@@ -341,17 +342,17 @@ class ServerStats:
     def min_latency_ms(self) -> int:
         """Return the minimum latency of all requests, in whole ms."""
         return int(
-            min([latencies.minimum for latencies in self._requests() if latencies.count], default=0) * MILLISECONDS
+            min([latencies.minimum for latencies in self._requests() if latencies.count], default=0) * TIME_SCALE
         )
 
     def max_latency_ms(self) -> int:
-        return int(max([latencies.maximum for latencies in self._requests()]) * MILLISECONDS)
+        return int(max([latencies.maximum for latencies in self._requests()]) * TIME_SCALE)
 
     def avg_latency_ms(self) -> float:
         """Return the mean latency of all requests, in ms with four decimals."""
         count = sum([latencies.count for latencies in self._requests()])
         total = sum([latencies.total for latencies in self._requests()])
-        return round(total * MILLISECONDS / count, 4) if count else 0.0
+        return round(total * TIME_SCALE / count, 4) if count else 0.0
 
     def _requests(self) -> tuple[Histogram, ...]:
         return self.read_commitproc_time_ms, self.read_final_proc_time_ms, self.updatelatency

@@ -12,20 +12,19 @@ from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_MILLISECOND: Final = timedelta(milliseconds=1)
 _TTL_MIN = 1 * MINUTE
 _TTL_MAX = 1 * DAY
 
 
 def format_time(wall_ms: int) -> str:
     """Return a time in the format of RFC 3339."""
-    return (_EPOCH + wall_ms * _MILLISECOND).isoformat().replace("+00:00", "Z")
+    return (_EPOCH + timedelta(milliseconds=wall_ms)).isoformat().replace("+00:00", "Z")
 
 
 def expires_ms(token: JsonObject) -> float:
     """Return the wall-clock time at which a token expires, or infinity. Raises ValueError or TypeError."""
     text = token.get("ExpirationTime") or ZERO_TIME
-    return inf if text == ZERO_TIME else (datetime.fromisoformat(text) - _EPOCH) // _MILLISECOND
+    return inf if text == ZERO_TIME else (datetime.fromisoformat(text) - _EPOCH) // timedelta(milliseconds=1)
 
 
 def requested_ms(fields: Fields) -> float:
