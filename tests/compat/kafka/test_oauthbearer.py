@@ -13,7 +13,7 @@ from tests.support.kafka_wire import Wire
 
 NOW = int(time.time())
 """The time of test collection. A full run may take an hour."""
-DAY = 86400
+DAY_S = 86400
 INVALID = (0, '{"status":"invalid_token"}'), (58, '{"status":"invalid_token"}')
 SCOPE = tuple((code, '{"status":"insufficient_scope", "scope":"[write]"}') for code in (0, 58))
 WRONG = (
@@ -45,7 +45,7 @@ def authenticate(address: str, token: str, start: str = "n,,", scheme: str = "Be
 
 
 def unsecured(header: object = None, **claims: object) -> str:
-    payload = {"sub": "alice", "scope": "write", "exp": NOW + DAY, **claims}
+    payload = {"sub": "alice", "scope": "write", "exp": NOW + DAY_S, **claims}
     parts = (header or {"alg": "none"}, {name: value for name, value in payload.items() if value is not None})
     return "".join(urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") + "." for part in parts)
 
@@ -61,7 +61,7 @@ def unsecured(header: object = None, **claims: object) -> str:
         (unsecured(exp=NOW - 10), INVALID),
         (unsecured(exp=None), INVALID),
         (unsecured(exp="soon"), INVALID),
-        (unsecured(iat=NOW + DAY // 2), INVALID),
+        (unsecured(iat=NOW + DAY_S // 2), INVALID),
         (unsecured(sub=None), INVALID),
         (unsecured(sub=7), INVALID),
         (unsecured({"alg": "RS256"}), INVALID),

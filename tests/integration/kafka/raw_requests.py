@@ -16,7 +16,7 @@ from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_reque
 from quorate.kafka.protocol.batches import Record, batches, build
 
 TIMEOUT_S = 60.0
-HOUR = 3_600_000
+HOUR_MS = 3_600_000
 _TOPIC_RESOURCE = 2
 _LOADING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)
 

@@ -13,7 +13,7 @@ import pytest
 import trustme
 from confluent_kafka import Producer
 from tests.integration.kafka.raw_requests import (
-    HOUR,
+    HOUR_MS,
     TIMEOUT_S,
     Topic,
     commit,
@@ -405,15 +405,15 @@ class TestReplication:
     def test_unclean_election_then_preferred_leader_election(self, cluster: Cluster) -> None:
         """The leader is paused, so only its session timeout reveals the failure."""
         first, second = cluster.node(2), cluster.node(3)
-        topic = Topic(first, "unclean").create({"segment.ms": HOUR}, replicas=[2, 3])
+        topic = Topic(first, "unclean").create({"segment.ms": HOUR_MS}, replicas=[2, 3])
 
         def state() -> tuple[int, list[int]]:
             [partition] = Topic(cluster.node(1), topic.name).partitions()
             return partition["leader_id"], sorted(partition["isr_nodes"])
 
-        assert topic.produce(b"kept", age_ms=2 * HOUR) == 0
+        assert topic.produce(b"kept", age_ms=2 * HOUR_MS) == 0
         assert second.stop() == 0
-        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR, 0)] == [0, 0]  # These fill two segments.
+        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR_MS, 0)] == [0, 0]  # These fill two segments.
         first.pause()
         second.start()
         wait_until(lambda: state() == (3, [3]), TIMEOUT_S, "an unclean election")

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, configure, send_request
+from tests.integration.kafka.raw_requests import HOUR_MS, TIMEOUT_S, Topic, configure, send_request
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
@@ -16,7 +16,7 @@ ROLLING = {"segment.ms": 1}
 """With these settings, every record that is newer than its predecessor starts a new segment."""
 
 
-def write(topic: Topic, keys: bytes, age_ms: int = HOUR) -> None:
+def write(topic: Topic, keys: bytes, age_ms: int = HOUR_MS) -> None:
     for number, key in enumerate(keys):
         assert topic.produce(bytes([key]), age_ms=age_ms - 1000 * number) == 0
 

@@ -19,7 +19,7 @@ from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 
 DECISION = b"quorate/txn/shop/d/q.shop.1"
-MINUTE = 60_000
+MINUTE_MS = 60_000
 
 
 def do(machine: KvStateMachine, kind: int, body: bytes, session: int = 0, seq: int = 0, acked: int = 0) -> Result:
@@ -48,14 +48,14 @@ def prepare(
     conditions: Sequence[Condition] = (),
     writes: Sequence[Write] = (),
     *,
-    deadline: int = MINUTE,
+    deadline: int = MINUTE_MS,
     at_once: bool = False,
 ) -> Result:
     body = commit_body(conditions, writes)
     return do(machine, PREPARE, commands.prepare_body(id_, deadline, body, at_once))
 
 
-def finish(machine: KvStateMachine, id_: bytes, committed: bool, until: int = MINUTE) -> Result:
+def finish(machine: KvStateMachine, id_: bytes, committed: bool, until: int = MINUTE_MS) -> Result:
     return do(machine, FINISH, commands.finish_body(id_, committed, until))
 
 

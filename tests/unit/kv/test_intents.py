@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.kv.intents import DECISION, MINUTE, commit, do, finish, prepare, put, restored
+from tests.unit.kv.intents import DECISION, MINUTE_MS, commit, do, finish, prepare, put, restored
 
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol import commands, validation
@@ -220,11 +220,11 @@ def test_command_on_locked_key_reports_locker_and_has_no_effect(machine: KvState
     elif kind == PREPARE:
         if reads or any(write.kind not in (PUT, DELETE) or write.lease for write in writes):
             return  # Validation rejects these; see test_invalid_command_is_rejected.
-        body = commands.prepare_body(T2, MINUTE, body)
+        body = commands.prepare_body(T2, MINUTE_MS, body)
     before = machine.digest()
     found = do(machine, kind, body)
     assert found.status == LOCKED
-    assert [(entry.id, entry.deadline_ms) for entry in found.lockers] == [(T1, MINUTE)]
+    assert [(entry.id, entry.deadline_ms) for entry in found.lockers] == [(T1, MINUTE_MS)]
     assert found.lockers[0].transaction == "q.shop.1"
     assert machine.digest() == before
     finish(machine, T1, False)
@@ -379,8 +379,8 @@ def test_limits_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     # A prepared transaction has already reserved the slot for its outcome.
     assert finish(machine, b"q.a.1", True).numbers == [COMMITTED, 1]
     assert finish(machine, b"q.a.5", False).status == FULL
-    assert do(machine, TIDY, commands.tidy_body(b"q.a.", 10 * MINUTE)).numbers == [3]
-    assert finish(machine, b"q.a.5", False, 20 * MINUTE).status == OK
+    assert do(machine, TIDY, commands.tidy_body(b"q.a.", 10 * MINUTE_MS)).numbers == [3]
+    assert finish(machine, b"q.a.5", False, 20 * MINUTE_MS).status == OK
     monkeypatch.setattr(intents, "SPACES_MAX", 2)
     assert do(machine, TIDY, commands.tidy_body(b"q.b.", 1)).status == OK
     assert do(machine, TIDY, commands.tidy_body(b"q.c.", 1)).status == FULL
@@ -393,21 +393,21 @@ def test_limits_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_tidy_drops_old_outcomes_and_fences_old_prepares() -> None:
     machine = KvStateMachine()
     for at in range(1, 4):
-        prepare(machine, b"q.a.%d" % at, writes=[put(b"k")], deadline=at * MINUTE)
+        prepare(machine, b"q.a.%d" % at, writes=[put(b"k")], deadline=at * MINUTE_MS)
         finish(machine, b"q.a.%d" % at, True)
-    prepare(machine, b"q.b.1", writes=[put(b"k")], deadline=MINUTE)
+    prepare(machine, b"q.b.1", writes=[put(b"k")], deadline=MINUTE_MS)
     finish(machine, b"q.b.1", True)
-    assert do(machine, TIDY, commands.tidy_body(b"q.a.", 3 * MINUTE)).numbers == [2]
+    assert do(machine, TIDY, commands.tidy_body(b"q.a.", 3 * MINUTE_MS)).numbers == [2]
     assert [machine.outcome(b"q.a.%d" % at)[0] for at in (1, 2, 3)] == [UNDECIDED, UNDECIDED, COMMITTED]
     assert machine.outcome(b"q.b.1")[0] == COMMITTED
     # A long-delayed prepare is not mistaken for a new one.
-    assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE).status == FENCED
-    assert prepare(machine, b"q.a.9", writes=[put(b"k")], deadline=3 * MINUTE).status == OK
+    assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE_MS).status == FENCED
+    assert prepare(machine, b"q.a.9", writes=[put(b"k")], deadline=3 * MINUTE_MS).status == OK
     # An abort request must not report the forgotten commit as aborted.
-    assert finish(machine, b"q.a.1", False, MINUTE).numbers == [UNDECIDED, 0]
+    assert finish(machine, b"q.a.1", False, MINUTE_MS).numbers == [UNDECIDED, 0]
     # The horizon never moves backwards.
     do(machine, TIDY, commands.tidy_body(b"q.a.", 1))
-    assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE).status == FENCED
+    assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE_MS).status == FENCED
 
 
 # ---- snapshots
@@ -438,11 +438,11 @@ def test_digest_covers_intents_outcomes_and_horizons() -> None:
         if 1 in steps:
             prepare(machine, T1, writes=[put(b"a")])
         if 2 in steps:
-            prepare(machine, T1, writes=[put(b"a")], deadline=MINUTE + 1)
+            prepare(machine, T1, writes=[put(b"a")], deadline=MINUTE_MS + 1)
         if 3 in steps:
             finish(machine, T1, False)
         if 4 in steps:
-            finish(machine, T1, False, MINUTE + 1)
+            finish(machine, T1, False, MINUTE_MS + 1)
         if 5 in steps:
             do(machine, TIDY, commands.tidy_body(b"q.", 7))
         return machine.digest()

@@ -20,7 +20,7 @@ from tests.support.processes import wait_until
 TIMEOUT_S = 60
 NOW = int(time.time() * 1000)
 """The timestamp of all records. It is recent enough to survive retention, so recordings hold times relative to it."""
-DAY = 86_400_000
+DAY_MS = 86_400_000
 NO_ID = UUID(int=0)
 UNKNOWN_ID = UUID(int=1 << 100)
 LENGTH_AT, LENGTH_FROM, CRC_AT, CRC_FROM, ATTRIBUTES_AT, RECORDS_AT = 8, 12, 17, 21, 21, 61
@@ -263,7 +263,7 @@ VOLATILE_FIELDS = {
 
 def relative(value: Any) -> Any:
     """Return a timestamp near ``NOW`` as a text that is the same in each run, and any other value as it is."""
-    return f"NOW{value - NOW:+}" if isinstance(value, int) and abs(value - NOW) < DAY else value
+    return f"NOW{value - NOW:+}" if isinstance(value, int) and abs(value - NOW) < DAY_MS else value
 
 
 def rebased(records: bytes) -> bytes:

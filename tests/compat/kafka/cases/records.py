@@ -8,7 +8,7 @@ from kafka.record.default_records import DefaultRecordBatch
 from tests.compat.kafka.cases.harness import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Harness, batch, patched
 from tests.support.raw_batches import LENGTHS, MALFORMED, framed, record
 
-HOUR = 3_600_000
+HOUR_MS = 3_600_000
 MAGIC_AT, DELTA_AT, COUNT_AT = 16, 23, 57
 CONTROL, TRANSACTIONAL, UNKNOWN_CODEC = 0x20, 0x10, 0x07
 
@@ -144,7 +144,7 @@ def _validation_cases(codec: int) -> list[Case]:
         return Case(f"produce, codec {codec}: {name}", (), _read_back(data))
 
     unordered = record(0, time=1) + record(1, time=90_000) + record(2, time=-7)
-    future = record(0) + record(1, time=2 * HOUR)
+    future = record(0) + record(1, time=2 * HOUR_MS)
     return [
         *(
             # Kafka does not check the length of a compressed record against its fields, but consumers do.
@@ -156,7 +156,7 @@ def _validation_cases(codec: int) -> list[Case]:
         case("a timestamp that the header hides", (32,), framed(future, 2, NOW, codec)),
         stored("no maximum timestamp", framed(unordered, 3, NOW, codec, -1)),
         stored("a maximum timestamp that is too low", framed(unordered, 3, NOW, codec)),
-        stored("a maximum timestamp that is too high", framed(unordered, 3, NOW, codec, NOW + 2 * HOUR)),
+        stored("a maximum timestamp that is too high", framed(unordered, 3, NOW, codec, NOW + 2 * HOUR_MS)),
         stored("no timestamps", framed(record(0), 1, -1, codec)),
         case("a header name that is not UTF-8", (), framed(record(0, headers=b"\2\2\xff\1"), 1, NOW, codec)),
     ]
@@ -169,7 +169,7 @@ CASES = [
     Case("produce: too large", (10,), produced("small", batch(b"x" * 2000))),
     Case("produce: invalid acks", (21,), produced("events", batch(b"x"), acks=5)),
     Case("produce: no key for a compacted topic", (87,), produced("compacted", batch(b"x", key=None))),
-    Case("produce: from the future", (32,), produced("events", batch(b"x", at=NOW + 2 * HOUR))),
+    Case("produce: from the future", (32,), produced("events", batch(b"x", at=NOW + 2 * HOUR_MS))),
     Case("produce: LogAppendTime", (), produced("stamped", batch(b"x"))),
     Case("produce: no records", (87,), produced("small", b"")),
     Case("produce: two batches", (87,), produced("small", batch(b"x") + batch(b"y"))),

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import pytest
 from tests.compat.kafka.settings.dynamic_changes import alter
 from tests.compat.kafka.settings.topologies import TOPOLOGIES, combined_in_ci, separate_in_ci
-from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, configure, now_ms
+from tests.integration.kafka.raw_requests import HOUR_MS, TIMEOUT_S, Topic, configure, now_ms
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
@@ -53,7 +53,7 @@ def dirty_pages(path: Path) -> int:
     return int(counts[1] + counts[2])
 
 
-def write(topic: Topic, keys: bytes, age_ms: int = 3 * HOUR, size: int = 1) -> None:
+def write(topic: Topic, keys: bytes, age_ms: int = 3 * HOUR_MS, size: int = 1) -> None:
     """Produce one record for each byte of ``keys``, each a minute newer than the previous one."""
     for number, key in enumerate(keys):
         assert topic.produce(bytes([key]), bytes(size), age_ms - number * 60_000) == 0
@@ -61,7 +61,7 @@ def write(topic: Topic, keys: bytes, age_ms: int = 3 * HOUR, size: int = 1) -> N
 
 def old_records_expire(topic: Topic) -> None:
     write(topic, b"a")
-    write(topic, b"b", HOUR // 2)
+    write(topic, b"b", HOUR_MS // 2)
     eventually(lambda: topic.fetch(1)["log_start_offset"] == 1, "only the older record expires")
 
 
@@ -83,7 +83,7 @@ def segments_roll_by_time(topic: Topic) -> None:
 
 def segments_roll_early(topic: Topic) -> None:
     for step in range(20, 0, -1):
-        write(topic, b"a", step * HOUR * 59 // 60)
+        write(topic, b"a", step * HOUR_MS * 59 // 60)
     eventually(lambda: len(topic.files("*.log")) > 10, "without jitter, every segment has two records")
 
 
@@ -121,11 +121,11 @@ def broker_sets_the_timestamp(topic: Topic) -> None:
 
 
 def old_timestamps_are_rejected(topic: Topic) -> None:
-    assert (topic.produce(age_ms=HOUR // 2), topic.produce(age_ms=2 * HOUR)) == (0, ErrorCode.INVALID_TIMESTAMP)
+    assert (topic.produce(age_ms=HOUR_MS // 2), topic.produce(age_ms=2 * HOUR_MS)) == (0, ErrorCode.INVALID_TIMESTAMP)
 
 
 def future_timestamps_are_allowed(topic: Topic) -> None:
-    assert (topic.produce(age_ms=-2 * HOUR), topic.produce(age_ms=-4 * HOUR)) == (0, ErrorCode.INVALID_TIMESTAMP)
+    assert (topic.produce(age_ms=-2 * HOUR_MS), topic.produce(age_ms=-4 * HOUR_MS)) == (0, ErrorCode.INVALID_TIMESTAMP)
 
 
 def large_batches_are_rejected(topic: Topic) -> None:
@@ -146,20 +146,20 @@ def old_values_are_compacted(topic: Topic) -> None:
 
 def recent_values_are_kept(topic: Topic) -> None:
     write(topic, b"aa")
-    write(topic, b"bbc", HOUR // 2)
+    write(topic, b"bbc", HOUR_MS // 2)
     eventually(lambda: topic.record_keys() == [b"a", b"b", b"b", b"c"], "compaction of the old records alone")
 
 
 def a_few_dirty_bytes_are_compacted(topic: Topic) -> None:
     write(topic, b"aa", size=50_000)
-    write(topic, b"b", 5 * HOUR // 2)  # This record is in the active segment, so it is dirty in the second round.
+    write(topic, b"b", 5 * HOUR_MS // 2)  # This record is in the active segment, so it is dirty in the second round.
     eventually(lambda: topic.record_keys() == [b"a", b"b"], "the first compaction")
-    write(topic, b"ccd", 2 * HOUR)
+    write(topic, b"ccd", 2 * HOUR_MS)
     eventually(lambda: topic.record_keys() == [b"a", b"b", b"c", b"d"], "the second compaction")
 
 
 def tombstones_are_removed(topic: Topic) -> None:
-    assert topic.produce(b"gone", None, HOUR) == 0
+    assert topic.produce(b"gone", None, HOUR_MS) == 0
     eventually(lambda: topic.produce() == 0 and b"gone" not in topic.record_keys(), "the tombstone is removed")
 
 
@@ -198,19 +198,19 @@ class Case(NamedTuple):
 
 
 CASES = {
-    "retention.ms": Case(HOUR, old_records_expire, {**ROLLING}),
+    "retention.ms": Case(HOUR_MS, old_records_expire, {**ROLLING}),
     "retention.bytes": Case(2000, oldest_segment_is_deleted, {**ROLLING}),
     "file.delete.delay.ms": Case(0, files_are_removed_at_once, {"retention.ms": 1}),
-    "segment.ms": Case(HOUR, segments_roll_by_time),
-    "segment.jitter.ms": Case(HOUR, segments_roll_early, {"segment.ms": HOUR}),
+    "segment.ms": Case(HOUR_MS, segments_roll_by_time),
+    "segment.jitter.ms": Case(HOUR_MS, segments_roll_early, {"segment.ms": HOUR_MS}),
     "segment.bytes": Case(1 << 20, segments_roll_by_size),
     "segment.index.bytes": Case(24, segments_roll_by_index_size, {"index.interval.bytes": 1}),
-    "index.interval.bytes": Case(1, index_is_dense, {"segment.ms": HOUR}),
+    "index.interval.bytes": Case(1, index_is_dense, {"segment.ms": HOUR_MS}),
     "flush.messages": Case(2, records_are_flushed),
     "flush.ms": Case(10, records_are_flushed),
     "message.timestamp.type": Case("LogAppendTime", broker_sets_the_timestamp),
-    "message.timestamp.before.max.ms": Case(HOUR, old_timestamps_are_rejected),
-    "message.timestamp.after.max.ms": Case(3 * HOUR, future_timestamps_are_allowed),
+    "message.timestamp.before.max.ms": Case(HOUR_MS, old_timestamps_are_rejected),
+    "message.timestamp.after.max.ms": Case(3 * HOUR_MS, future_timestamps_are_allowed),
     "max.message.bytes": Case(5000, large_batches_are_rejected),
     "max.decompressed.message.bytes": Case(5000, large_records_are_rejected),
     "compression.type": Case("zstd", batches_are_recompressed),
@@ -218,8 +218,8 @@ CASES = {
     "compression.lz4.level": Case(12, lz4_is_stronger, {"compression.type": "lz4"}),
     "compression.zstd.level": Case(-1000, zstd_is_weaker, {"compression.type": "zstd"}),
     "cleanup.policy": Case("compact", old_values_are_compacted, {**ROLLING, "min.cleanable.dirty.ratio": 0}),
-    "min.compaction.lag.ms": Case(HOUR, recent_values_are_kept, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
-    "max.compaction.lag.ms": Case(HOUR, old_values_are_compacted, {**COMPACTED, "min.cleanable.dirty.ratio": 1}),
+    "min.compaction.lag.ms": Case(HOUR_MS, recent_values_are_kept, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
+    "max.compaction.lag.ms": Case(HOUR_MS, old_values_are_compacted, {**COMPACTED, "min.cleanable.dirty.ratio": 1}),
     "min.cleanable.dirty.ratio": Case(0, a_few_dirty_bytes_are_compacted, {**COMPACTED}),
     "delete.retention.ms": Case(0, tombstones_are_removed, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
 }
@@ -236,7 +236,7 @@ def sources() -> Iterator[tuple[str, str, str, object]]:
     for setting, case in CASES.items():
         yield from ((setting, source, setting, case.value) for source in (CREATED, ALTERED))
         for source, (name, factor) in zip(FILES, definitions.topic()[setting].synonyms, strict=False):
-            yield setting, source, name, HOUR // factor if factor > 1 else case.value
+            yield setting, source, name, HOUR_MS // factor if factor > 1 else case.value
             if definitions.broker()[name].update:
                 yield from ((setting, dynamic, name, case.value) for dynamic in (ALL_BROKERS, ONE_BROKER))
 
@@ -315,7 +315,7 @@ def test_cleaner_runs_often(nodes: Nodes, controllers: int) -> None:
     def compacted_again() -> bool:
         if len(topic.record_keys()) <= 2:
             rounds.append(b"a")
-            write(topic, b"aa", 3 * HOUR - len(rounds) * 120_000)
+            write(topic, b"aa", 3 * HOUR_MS - len(rounds) * 120_000)
         return len(rounds) > 15
 
     wait_until(compacted_again, 2 * TIMEOUT_S, "15 compactions")
@@ -330,7 +330,7 @@ def test_offset_map_limits_a_cleaner_pass(tmp_path: Path, controllers: int) -> N
         [node] = cluster.nodes
         alter(node, BROKER, "", {"log.cleaner.io.buffer.load.factor": "0.00011"})
         topic = Topic(node, "keys").create({**ROLLING, "min.cleanable.dirty.ratio": 0})
-        write(topic, b"abcdefgh", 3 * HOUR)
+        write(topic, b"abcdefgh", 3 * HOUR_MS)
         alter(node, TOPIC, "keys", {"cleanup.policy": "compact"})
         eventually(lambda: "keys-0: compacted up to offset 7," in node.log(), "the last pass")
         assert "keys-0: compacted up to offset 5," in node.log()
@@ -339,9 +339,9 @@ def test_offset_map_limits_a_cleaner_pass(tmp_path: Path, controllers: int) -> N
 @pytest.mark.setting("log.cleaner.backoff.ms")
 @separate_in_ci
 def test_dynamic_backoff_wakes_the_cleaner(tmp_path: Path, controllers: int) -> None:
-    with cluster_with(tmp_path, controllers, {**FREQUENT_JOBS, "log.cleaner.backoff.ms": HOUR}) as cluster:
+    with cluster_with(tmp_path, controllers, {**FREQUENT_JOBS, "log.cleaner.backoff.ms": HOUR_MS}) as cluster:
         [node] = cluster.nodes
-        old_records_expire(Topic(node, "clock").create({**ROLLING, "retention.ms": HOUR}))  # The first pass is over.
+        old_records_expire(Topic(node, "clock").create({**ROLLING, "retention.ms": HOUR_MS}))  # The first pass is over.
         topic = Topic(node, "compacted").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
         alter(node, BROKER, "", {"log.cleaner.backoff.ms": 50})
         old_values_are_compacted(topic)
@@ -376,7 +376,7 @@ def test_background_jobs_follow_their_settings(tmp_path: Path, controllers: int)
             lambda: all(path.exists() and "compacted 0 " in path.read_text() for path in checkpoints), "checkpoints"
         )
         for number in range(4):  # Retention runs as often as the cleaner would.
-            old_records_expire(Topic(node, f"clock{number}").create({**ROLLING, "retention.ms": HOUR}))
+            old_records_expire(Topic(node, f"clock{number}").create({**ROLLING, "retention.ms": HOUR_MS}))
         assert compacted.record_keys() == [b"a", b"a", b"b"]
 
 

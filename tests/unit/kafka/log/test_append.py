@@ -20,7 +20,7 @@ from quorate.kafka.protocol.batches import (
     set_log_fields,
 )
 
-HOUR = 3_600_000
+HOUR_MS = 3_600_000
 
 
 @pytest.fixture
@@ -103,11 +103,11 @@ def test_compacted_topic_requires_keys() -> None:
 
 
 def test_timestamp_too_far_in_the_future_is_rejected(bench: LogBench) -> None:
-    error = append_error(bench.log(), batch(2, time=START_MS + 2 * HOUR))
+    error = append_error(bench.log(), batch(2, time=START_MS + 2 * HOUR_MS))
     assert isinstance(error, RecordValidationError)
     assert error.code == ErrorCode.INVALID_TIMESTAMP
     assert [index for index, _ in error.record_errors] == [0, 1]
-    assert f"[{START_MS - (1 << 63) + 1}, {START_MS + HOUR}]" in str(error.record_errors[0][1])
+    assert f"[{START_MS - (1 << 63) + 1}, {START_MS + HOUR_MS}]" in str(error.record_errors[0][1])
     assert append(bench.log(), batch(time=631_152_000_000)) == 0  # 1990
     assert append(bench.log(), batch(time=-1)) == 1
 
@@ -198,7 +198,7 @@ def test_sequences_wrap(bench: LogBench) -> None:
 @pytest.mark.slow
 def test_idle_producers_expire(bench: LogBench) -> None:
     append(bench.log(), from_producer(0))
-    bench.settle(25 * HOUR)
+    bench.settle(25 * HOUR_MS)
     assert not bench.log().producers.states
     bench.stop()
     bench.start()
@@ -209,9 +209,9 @@ def test_idle_producers_expire(bench: LogBench) -> None:
 @pytest.mark.parametrize("event", ["truncation", "clock"])
 def test_expired_producer_continues_after_state_is_loaded_from_a_snapshot(bench: LogBench, event: str) -> None:
     """OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal to librdkafka. A clock that was ahead hides the age of the log."""
-    time = START_MS + (48 * HOUR if event == "clock" else 0)
+    time = START_MS + (48 * HOUR_MS if event == "clock" else 0)
     bench.log().append_as_leader(batch(producer_id=7, producer_epoch=0, base_sequence=0, time=time), 0, time)
-    bench.settle(25 * HOUR)
+    bench.settle(25 * HOUR_MS)
     bench.stop()
     bench.start()
     if event == "truncation":
@@ -228,7 +228,7 @@ def test_producer_continues_on_a_replica_that_lacks_its_compacted_batches(bench:
 @pytest.mark.parametrize("epoch", [0, 1])
 def test_expired_producer_continues_on_a_replica_with_only_its_older_batches(bench: LogBench, epoch: int) -> None:
     """The leader has compacted away sequence number 1 of the expired producer 7. Producers 8 and 9 have not expired."""
-    old = START_MS - 25 * HOUR
+    old = START_MS - 25 * HOUR_MS
     for offset, producer, time in ((0, 7, old), (1, 8, START_MS), (3, 9, old)):
         data = batch(producer_id=producer, producer_epoch=0, base_sequence=0, time=time)
         bench.log().append_as_follower(at_offset(data, offset, 0), 0)
@@ -247,7 +247,7 @@ def test_expired_producer_continues_on_a_replica_with_only_its_older_batches(ben
 def test_producer_known_only_by_a_marker_continues_only_if_expired(bench: LogBench, sequence: int) -> None:
     """The expired producer 7 may continue. Producer 8 is rejected, but not as a duplicate, which would mean success."""
     log = bench.log()
-    for offset, producer, time in ((0, 8, START_MS), (2, 7, START_MS - 25 * HOUR)):
+    for offset, producer, time in ((0, 8, START_MS), (2, 7, START_MS - 25 * HOUR_MS)):
         commit = Record(b"\0\0\0\1", bytes(6), time)
         data = build([commit], attributes=TRANSACTIONAL | CONTROL, producer_id=producer, producer_epoch=0)
         log.append_as_follower(at_offset(data, offset, 0), 0)

@@ -5,7 +5,7 @@ from tests.support.kafka_logs import START_MS, LogBench, batch
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.settings import LogConfig
 
-HOUR = 3_600_000
+HOUR_MS = 3_600_000
 
 
 def fill(bench: LogBench, count: int, time: int = START_MS) -> PartitionLog:
@@ -23,16 +23,16 @@ def bases(log: PartitionLog) -> list[int]:
 
 def test_segments_expire_by_time() -> None:
     """The newest record of a segment decides. When all segments have expired, an empty one replaces them."""
-    bench = LogBench(segment_bytes=200, retention_ms=2 * HOUR, message_timestamp_after_max_ms=HOUR)
+    bench = LogBench(segment_bytes=200, retention_ms=2 * HOUR_MS, message_timestamp_after_max_ms=HOUR_MS)
     fill(bench, 3)
-    log = fill(bench, 2, START_MS + HOUR)
+    log = fill(bench, 2, START_MS + HOUR_MS)
     log.high_watermark = log.end_offset
     assert bases(log) == [0, 1, 2, 3, 4]
-    bench.settle(HOUR)
+    bench.settle(HOUR_MS)
     assert bases(log) == [0, 1, 2, 3, 4]
-    bench.settle(HOUR + 600_000)
+    bench.settle(HOUR_MS + 600_000)
     assert (bases(log), log.start_offset) == ([3, 4], 3)
-    bench.settle(HOUR)
+    bench.settle(HOUR_MS)
     assert (bases(log), log.start_offset, log.end_offset, log.segments.size) == ([5], 5, 5, 0)
     fill(bench, 1)
     bench.stop()
@@ -42,20 +42,20 @@ def test_segments_expire_by_time() -> None:
 
 def test_segments_without_timestamps_expire_by_their_modification_time() -> None:
     """A restart does not reset their age, and the active segment expires too."""
-    bench = LogBench(segment_bytes=200, retention_ms=2 * HOUR)
+    bench = LogBench(segment_bytes=200, retention_ms=2 * HOUR_MS)
     fill(bench, 2, -1)
-    bench.settle(HOUR)
+    bench.settle(HOUR_MS)
     fill(bench, 1, -1)
-    bench.settle(HOUR // 2)
+    bench.settle(HOUR_MS // 2)
     bench.stop()
     bench.start()
     log = bench.log()
     log.high_watermark = log.end_offset
-    bench.settle(HOUR // 4)
+    bench.settle(HOUR_MS // 4)
     assert bases(log) == [0, 1, 2]
-    bench.settle(HOUR // 2)
+    bench.settle(HOUR_MS // 2)
     assert bases(log) == [2]
-    bench.settle(HOUR)
+    bench.settle(HOUR_MS)
     assert (bases(log), log.segments.size) == ([3], 0)
 
 
