@@ -209,7 +209,7 @@ class Broker:
         self._initial_topics = InitialTopicCreator(env, metadata.controllers, config.initial_topics)
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
-        clients = MetadataApis(config, metadata, creator, env.now)
+        clients = MetadataApis(config, metadata, creator)
         forwarding = ForwardingManager(metadata.controllers)
         authorizing = bool(config.get("authorizer.class.name"))
         self.dispatcher = Dispatcher(config.node_id, metadata.image, SUPPORTED)

@@ -29,9 +29,6 @@ def auto_created(client: Client, name: str) -> Message:
     (first,) = client.request(Api.METADATA, 12, **message)["topics"]
     assert (first["error_code"], first["partitions"]) == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, [])
     client.nodes.until(lambda: name in client.nodes.nodes[1].metadata.image.topics)
-    # A client's immediate retry fails too, although the topic exists by now.
-    assert client.request(Api.METADATA, 12, **message)["topics"] == [first]
-    client.nodes.until(lambda: client.request(Api.METADATA, 12, **message)["topics"] != [first])
     return dict(client.request(Api.METADATA, 12, **message)["topics"][0])
 
 

@@ -9,10 +9,9 @@ All clients ask for the same partitions, often at the same moment, so their enco
 on the principal: the ACL rules filter the topics around it, which are built for each response.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from quorate.common.time_units import MILLISECOND
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
 from quorate.kafka.controller.topics import check_name
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage
@@ -42,12 +41,6 @@ _ENDPOINT_NAMES = {BROKER_ENDPOINT: "BROKER", CONTROLLER_ENDPOINT: "CONTROLLER"}
 _BY_ID = 12
 """From this version on, a request can identify a topic by its id."""
 _NO_TOPIC_ID = bytes(16)
-_CREATION_TIME = 50 * MILLISECOND
-"""The least time for which requests that would create a topic fail. It is below the clients' usual retry backoff.
-
-A new librdkafka client repeats its first request at once, on another connection. Kafka has not created the topic by
-then, so the program gets the error. Without this limit, Quorate would often be fast enough to hide it.
-"""
 
 
 class _CachedPartitions:
@@ -61,16 +54,7 @@ class _CachedPartitions:
 class MetadataApis:
     """The handlers that describe the cluster's brokers and topics."""
 
-    def __init__(
-        self,
-        config: "ServerConfig",
-        metadata: MetadataSource,
-        creator: AutoTopicCreationManager,
-        now: Callable[[], int],
-    ) -> None:
-        self._now = now
-        self._creating: dict[str, int] = {}
-        """The end of the ``_CREATION_TIME`` of each topic that a recent request has begun to create."""
+    def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: AutoTopicCreationManager) -> None:
         self._metadata = metadata
         self._image = metadata.image
         self._creator = creator
@@ -105,19 +89,12 @@ class MetadataApis:
             rows = [{**row, "name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in topic_rows]
             request.respond({"topics": rows})
             return
-        if not (self._auto_create and message.get("allow_auto_topic_creation", True)):
-            self._respond(request, topic_rows)
-            return
         missing = [row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics]
-        now = self._now()
-        self._creating = {name: end for name, end in self._creating.items() if end > now}
-        self._respond(request, topic_rows, hide_new=True)
-        for name in missing:
-            self._creating.setdefault(name, now + _CREATION_TIME)
-        if missing:
+        self._respond(request, topic_rows)
+        if missing and self._auto_create and message.get("allow_auto_topic_creation", True):
             self._creator.create(missing)
 
-    def _respond(self, request: Request, topic_rows: list[Message] | None, hide_new: bool = False) -> None:
+    def _respond(self, request: Request, topic_rows: list[Message] | None) -> None:
         """Respond with the requested topics, or with all topics if ``topic_rows`` is None."""
         image = self._image
         self._trim_cache()
@@ -126,7 +103,7 @@ class MetadataApis:
                 _topic(request, topic, self._cached_partitions(request, topic)) for topic in image.topics.values()
             ]
         else:
-            topics = [self._describe_topic_row(request, row, hide_new) for row in topic_rows]
+            topics = [self._describe_topic_row(request, row) for row in topic_rows]
         operations = request.message.get("include_cluster_authorized_operations", False)
         request.respond(
             {
@@ -148,13 +125,13 @@ class MetadataApis:
             return leader
         return next((broker.id for broker in self._image.brokers.values() if not broker.fenced), -1)
 
-    def _describe_topic_row(self, request: Request, row: Message, hide_new: bool) -> Message:
+    def _describe_topic_row(self, request: Request, row: Message) -> Message:
         """Return the entry of one topic that the request identifies by name or id."""
         name, topic_id = row["name"], row.get("topic_id", _NO_TOPIC_ID)
         if not name and topic_id != _NO_TOPIC_ID:
             name = None  # The Java client sends an empty name with an id.
         topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
-        if topic is not None and not (hide_new and name in self._creating):
+        if topic is not None:
             return _topic(request, topic, self._cached_partitions(request, topic))
         if name is None:
             return {"error_code": ErrorCode.UNKNOWN_TOPIC_ID, "name": None, "topic_id": topic_id, "partitions": []}

@@ -34,7 +34,7 @@ class Bench:
         listeners = [Listener(name, "", port) for port, name in enumerate(LISTENERS, 9092)]
         config = ServerConfig(1, listeners=listeners, voters={1: ("one", 9099)}, log_dirs=["/data"])
         source: Any = self
-        self.apis = MetadataApis(config, source, source, Clock().now)
+        self.apis = MetadataApis(config, source, source)
         dispatcher = Dispatcher(1, self.image, {})
         dispatcher.add(self.apis.handlers())
         self._server = SocketServer(Clock(), config, dispatcher.run)
