@@ -21,7 +21,7 @@ from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThreshold
 from quorate.kafka.apis.describe_producers import DescribeProducersApi
 from quorate.kafka.apis.fetch import FetchApi
 from quorate.kafka.apis.forwarding import ForwardingManager
-from quorate.kafka.apis.initial_topics import InitialTopicCreator, ReplicationFitter
+from quorate.kafka.apis.initial_topics import InitialTopicCreator
 from quorate.kafka.apis.list_offsets import ListOffsetsApis
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.apis.produce import ProduceApi
@@ -202,10 +202,6 @@ class Broker:
             self._cluster_time,
             creator,
         )
-        fitted = [creator.custom_topics[name] for name in config.fitted_topics]
-        self._fitter = ReplicationFitter(env, config.node_id, metadata, fitted)
-        if fitted:
-            metadata.listen(self._fitter)
         self._initial_topics = InitialTopicCreator(env, metadata.controllers, config.initial_topics)
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
@@ -342,7 +338,6 @@ class Broker:
                 *(MIN_ISR, own, shared),
             )
         self._initial_topics.start()
-        self._fitter.start()
         self.connections.serve()
         self._node._ready()
 
@@ -383,7 +378,6 @@ class Broker:
         if self.lifecycle is not None:
             self.lifecycle.stop()
         self._initial_topics.stop()
-        self._fitter.stop()
         self.replicas.log_dirs.end_moves()
         self.coordinators.stop()
         self.fetchers.stop()

@@ -3,9 +3,11 @@
 No container engine is involved: see ``tests.support.containers``.
 """
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
@@ -70,9 +72,35 @@ def test_kafka_keeps_a_record_when_a_container_is_lost(tmp_path: Path, file: Pat
             assert produce_and_consume(client, bootstrap, "after") == ["before", "after"]
 
 
-def test_brokers_in_zookeeper_mode_form_one_cluster_that_outlives_its_first_broker(tmp_path: Path) -> None:
-    with compose_up(Path(__file__).with_name("compose") / "three-brokers-with-zookeeper.yml", tmp_path) as containers:
-        first, _, _, client = containers
-        assert produce_and_consume(client, "kafka3:19092", "before") == ["before"]
-        first.process.kill()
-        assert produce_and_consume(client, "kafka3:19092", "after") == ["before", "after"]
+def test_second_broker_in_zookeeper_mode_prints_variables_that_start_a_cluster(tmp_path: Path) -> None:
+    def broker(number: int, **fields: object) -> dict[str, Any]:
+        variables = {
+            "KAFKA_ZOOKEEPER_CONNECT": "zookeeper:2181",
+            "KAFKA_BROKER_ID": number,
+            "KAFKA_ADVERTISED_LISTENERS": f"INTERNAL://kafka{number}:19092,HOST://localhost:9093",
+            "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "INTERNAL:PLAINTEXT,HOST:PLAINTEXT",
+            **others,
+        }
+        return {"image": "quorate-kafka", "environment": variables, **fields}
+
+    others = {
+        "KAFKA_INTER_BROKER_LISTENER_NAME": "INTERNAL",
+        "KAFKA_DEFAULT_REPLICATION_FACTOR": 2,
+        "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": 2,
+        "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
+    }
+    services = {
+        "zookeeper": {"image": "quorate-zookeeper"},
+        "kafka1": broker(1, depends_on=["zookeeper"]),
+        "kafka2": broker(2, depends_on=["kafka1"], **{"x-exits": 2}),
+    }
+    with compose_up({"services": services}, tmp_path / "before") as (_, _, refused):
+        second = dict(re.findall(r" (KAFKA_\w+)=(\S+)", refused.process.output()))
+    listeners = second["KAFKA_ADVERTISED_LISTENERS"].replace("kafka2", "kafka1")
+    first = second | {"KAFKA_NODE_ID": "1", "KAFKA_ADVERTISED_LISTENERS": listeners}
+    services = {
+        name: {"image": "quorate-kafka", "environment": printed | others}
+        for name, printed in (("kafka1", first), ("kafka2", second))
+    }
+    with compose_up({"services": services}, tmp_path / "after") as (_, client):
+        assert produce_and_consume(client, "kafka1:19092", "one") == ["one"]

@@ -1,4 +1,4 @@
-"""Brokers with ZooKeeper-mode settings form one cluster or none, whatever happens to their data and to ZooKeeper's."""
+"""One broker with ZooKeeper-mode settings runs, and no second one, whatever happens to its data and to ZooKeeper's."""
 
 import json
 import shutil
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import psutil
 import pytest
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, ClusterMetadata, ConfigResource
@@ -22,8 +23,7 @@ from tests.support.processes import (
     why_no_apache,
 )
 
-from quorate.node.kafka.rendezvous import Identity
-from quorate.node.kafka.zookeeper_mode import IDENTITY
+from quorate.node.kafka.zookeeper_mode import MARKER
 
 pytestmark = pytest.mark.slow
 
@@ -54,8 +54,8 @@ class Broker:
 
         wait_until(found, TIMEOUT_S, f"the broker logs {text!r}")
 
-    def metadata(self, brokers: int = 1, topic: str = "") -> ClusterMetadata:
-        """Wait until this broker serves, and lists so many brokers, and all replicas of the topic as in sync."""
+    def metadata(self, topic: str = "") -> ClusterMetadata:
+        """Wait until this broker serves, and has the topic."""
         self.wait_for_log("quorate.node.kafka.process: ready")
         admin = AdminClient({**self.client, "log_level": 0})
         seen: list[ClusterMetadata] = []
@@ -64,12 +64,9 @@ class Broker:
             assert self.process.alive, self.process.output()
             with suppress(KafkaException):
                 seen[:] = [admin.list_topics(timeout=5)]
-            if not seen or len(seen[0].brokers) != brokers or (topic and topic not in seen[0].topics):
-                return False
-            partitions = [each for found in seen[0].topics.values() for each in found.partitions.values()]
-            return not topic or all(len(each.isrs) == len(each.replicas) for each in partitions)
+            return bool(seen and seen[0].brokers) and (not topic or topic in seen[0].topics)
 
-        wait_until(complete, TIMEOUT_S, f"{brokers} brokers serve")
+        wait_until(complete, TIMEOUT_S, "the broker serves")
         return seen[0]
 
     def lose_data(self) -> None:
@@ -152,9 +149,9 @@ APACHE = pytest.param(
 @pytest.mark.parametrize("deployment", [False, APACHE], ids=["quorate", "apache"], indirect=True)
 def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Deployment) -> None:
     broker = deployment.broker("/apps/kafka", CREATE_TOPICS=f"state:1:1:compact,{TOPIC}:3:1")
-    broker.wait_for_log("searching for the cluster")
+    broker.wait_for_log("registering in ZooKeeper")
     deployment.zookeeper.start()
-    broker.wait_for_log("broker 1001 runs in KRaft mode, in a cluster of its own")
+    broker.wait_for_log("broker 1001 runs in KRaft mode, as a cluster of its own")
     first = broker.metadata(topic=TOPIC)
     assert len(first.topics[TOPIC].partitions) == 3
     assert round_trip(broker.client, "one") == ["one"]
@@ -175,105 +172,54 @@ def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Dep
     assert broker.process.stop() == 0
 
 
-def test_brokers_that_start_together_form_one_cluster(deployment: Deployment) -> None:
-    brokers = [deployment.broker(CREATE_TOPICS=f"{TOPIC}:1:3") for _ in range(3)]
-    for broker in brokers:
-        broker.wait_for_log("searching for the cluster")
+def test_second_broker_is_refused_whether_the_first_runs_or_not(deployment: Deployment, tmp_path: Path) -> None:
     deployment.zookeeper.start()
-    (cluster_id,) = {broker.metadata(3, TOPIC).cluster_id for broker in brokers}
-    assert round_trip(brokers[0].client, "one") == ["one"]
-    offsets = brokers[0].metadata(3, "__consumer_offsets").topics["__consumer_offsets"]
-    assert len(offsets.partitions[0].replicas) == 3
-
-    (founder,) = [broker for broker in brokers if "a cluster of its own" in broker.process.output()]
-    other = next(broker for broker in brokers if broker is not founder)
-    founder.lose_data()
-    assert round_trip(other.client, "two") == ["one", "two"]
-    replaced = founder.start().metadata(3, TOPIC)
-    assert (replaced.cluster_id, set(replaced.brokers)) == (cluster_id, set(other.metadata(3).brokers))
-
-    # After a restart, each controller has another port.
-    for broker in brokers:
-        broker.process.kill()
-    deployment.empty_zookeeper()
-    for broker in brokers:
-        broker.start()
-    assert {broker.metadata(3, TOPIC).cluster_id for broker in brokers} == {cluster_id}
-    assert round_trip(other.client, "three") == ["one", "two", "three"]
-
-    # An empty broker finds its id by its listeners, so ZooKeeper must have them again.
-    for broker_id in replaced.brokers:
-        deployment.registration(broker_id)
-    for broker in brokers:
-        broker.lose_data()
-    for broker in brokers:
-        broker.start()
-    (new_id,) = {broker.metadata(3).cluster_id for broker in brokers}
-    assert new_id != cluster_id
-
-
-def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment: Deployment) -> None:
-    module = "org.apache.kafka.common.security.plain.PlainLoginModule"
-    shared = {
-        "ZOOKEEPER_SESSION_TIMEOUT_MS": 40_000,  # If a stall ended its session, broker 2 would lose its id.
-        "LISTENERS": "PLAINTEXT://127.0.0.1:@PORT@,IN://127.0.0.1:0",
-        "LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:PLAINTEXT,IN:SASL_PLAINTEXT",
-        "INTER_BROKER_LISTENER_NAME": "IN",
-        "SASL_ENABLED_MECHANISMS": "PLAIN",
-        "SASL_MECHANISM_INTER_BROKER_PROTOCOL": "PLAIN",
-        "LISTENER_NAME_IN_PLAIN_SASL_JAAS_CONFIG": f'{module} required username="a" password="b" user_a="b";',
-    }
-    deployment.zookeeper.start()
-    first = deployment.broker(BROKER_ID=1, **shared)
-    cluster_id = first.metadata().cluster_id
-    assert first.process.stop() == 0
-    second = deployment.broker(BROKER_ID=2, **shared)
-    second.wait_for_log("one of the brokers 1")
-    assert second.process.stop() == 0
-    second.start()
-    first.start()
-    assert second.metadata(2).cluster_id == cluster_id
-    deployment.registration(2)
-    deployment.broker(BROKER_ID=2, **shared).assert_refused("another broker with the id 2 is running")
-
-
-def test_brokers_say_what_to_do_if_the_metadata_is_lost_during_a_join(deployment: Deployment, tmp_path: Path) -> None:
-    deployment.zookeeper.start()
-    first = deployment.broker(BROKER_ID=1)
-    lost_id = str(first.metadata().cluster_id)
-    assert first.process.stop() == 0
-    first.lose_data()
-    (tmp_path / "broker-2").mkdir()
-    (tmp_path / "broker-2" / IDENTITY).write_text(json.dumps(Identity(2, lost_id, [1], "token")._asdict()))
-    second = deployment.broker(BROKER_ID=2)
-    second.wait_for_log("If the other brokers have lost their data, empty this broker's log directories")
-    first.start().wait_for_log("empty the log directories of the brokers 2")
-    second.lose_data()
-    assert second.start().metadata(2).cluster_id == first.metadata(2).cluster_id != lost_id
-
-
-def test_copy_of_a_running_broker_is_refused(deployment: Deployment, tmp_path: Path) -> None:
-    deployment.zookeeper.start()
-    first = deployment.broker(ZOOKEEPER_SESSION_TIMEOUT_MS=40_000)  # No stall may end its session.
+    first = deployment.broker(BROKER_ID=1001, ZOOKEEPER_SESSION_TIMEOUT_MS=40_000)  # No stall may end its session.
     deployment.registration(1001)
     (tmp_path / "copy").mkdir()
-    shutil.copy(first.data / IDENTITY, tmp_path / "copy")
-    deployment.broker(LOG_DIRS=tmp_path / "copy").assert_refused("another broker with the id 1001 is running")
-    first.metadata()
+    shutil.copy(first.data / f"{MARKER}1001", tmp_path / "copy")
+    for twin in deployment.broker(BROKER_ID=1001), deployment.broker(LOG_DIRS=tmp_path / "copy"):
+        twin.assert_refused("That broker is running")
+    assert first.process.stop() == 0
+    for other in deployment.broker(BROKER_ID=2), deployment.broker():
+        other.assert_refused(f"already has broker 1001 at PLAINTEXT://127.0.0.1:{first.port}")
+        assert [path.name for path in other.data.iterdir()] == [".lock"]
 
 
-def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster(deployment: Deployment) -> None:
-    single = {"OFFSETS_TOPIC_REPLICATION_FACTOR": 1, "ZOOKEEPER_CONNECTION_TIMEOUT_MS": 1}
-    first, second = (deployment.broker(BROKER_ID=number, **single) for number in (1, 2))
-    first.wait_for_log("does not respond, so broker 1 starts as a cluster of its own")
+def test_secured_broker_opens_no_other_port_and_keeps_its_id(deployment: Deployment) -> None:
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule"
+    secured = {
+        "LISTENERS": "SASL_PLAINTEXT://127.0.0.1:@PORT@",
+        "SECURITY_INTER_BROKER_PROTOCOL": "SASL_PLAINTEXT",
+        "SASL_ENABLED_MECHANISMS": "PLAIN",
+        "SASL_MECHANISM_INTER_BROKER_PROTOCOL": "PLAIN",
+        "SASL_JAAS_CONFIG": f'{module} required username="a" password="b" user_a="b";',
+        "AUTHORIZER_CLASS_NAME": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "SUPER_USERS": "User:a",
+    }
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "a"}
+    deployment.zookeeper.start()
+    first = deployment.broker(BROKER_ID=7, **secured)
+    deployment.registration(7)
+    assert first.process.stop() == 0
+    broker = deployment.broker(LOG_DIRS=first.data, **secured)
+    deployment.registration(7)
+    assert round_trip({**broker.client, **login, "sasl.password": "b"}, "one") == ["one"]
+    sockets = psutil.Process(broker.process.pid).net_connections("tcp")
+    assert [each.laddr.port for each in sockets if each.status == psutil.CONN_LISTEN] == [broker.port]
+
+
+def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_broker(deployment: Deployment) -> None:
+    first, second = (deployment.broker(BROKER_ID=number, ZOOKEEPER_CONNECTION_TIMEOUT_MS=1) for number in (1, 2))
+    first.wait_for_log("does not respond, so broker 1 starts without it")
     cluster_id = first.metadata().cluster_id
     second.wait_for_log("waiting for ZooKeeper")
     assert first.process.stop() == 0
     deployment.zookeeper.start()
     second.metadata()
-    first.start().assert_refused("stop the other cluster's brokers, and run `deleteall /quorate-kafka`")
+    first.start().assert_refused("stop that one, and run `deleteall /quorate-kafka`")
 
-    second.lose_data()
+    assert second.process.stop() == 0
     with deployment.client() as client:
         client.retry(client.delete, "/quorate-kafka", recursive=True)
     first.start()
@@ -284,7 +230,6 @@ def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster
 def test_broker_1_waits_for_a_zookeeper_on_another_host(deployment: Deployment) -> None:
     broker = deployment.broker(
         BROKER_ID=1,
-        OFFSETS_TOPIC_REPLICATION_FACTOR=1,
         ZOOKEEPER_CONNECT="192.0.2.1:2181",  # Reserved for documentation (RFC 5737).
         ZOOKEEPER_CONNECTION_TIMEOUT_MS=1,
         ZOOKEEPER_SESSION_TIMEOUT_MS=100,

@@ -6,7 +6,6 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from quorate.cli import logs, strict_config
@@ -93,7 +92,7 @@ class _Source:
             config = serverfile.build(settings, image.file, socket.gethostname(), image.environ, ignored)
             config.new_cluster_id = DEFAULT_CLUSTER_ID
             config.scram_users = image.scram_users
-            config.initial_topics, config.fitted_topics = image.initial_topics, image.fitted_topics
+            config.initial_topics = image.initial_topics
         config.cluster_id = self.cluster_id
         config.salvage = self._arguments.salvage
         for name in config.salvage:
@@ -102,8 +101,8 @@ class _Source:
         return config
 
 
-def _announce(arguments: argparse.Namespace, config: ServerConfig, node_id: int | None) -> None:
-    logs.configure(arguments.log_level, node_id)
+def _announce(arguments: argparse.Namespace, config: ServerConfig) -> None:
+    logs.configure(arguments.log_level, config.node_id)
     serve_privately(config.file)
     log = logging.getLogger(__name__)
     for warning in config.warnings:
@@ -115,20 +114,21 @@ def _announce(arguments: argparse.Namespace, config: ServerConfig, node_id: int 
 def _run_with_zookeeper(
     arguments: argparse.Namespace, source: _Source, settings: ZooKeeperSettings, ignored: IgnoredSettings
 ) -> int:
-    def configure(node_id: int, peers: Sequence[int]) -> ServerConfig:
-        logs.configure(arguments.log_level, node_id)
-        return source.build(settings.kraft_settings(node_id, peers), IgnoredSettings())
-
     if source.cluster_id:
-        ignored.add(settings.connect, "the brokers choose the cluster id, so the configured one has no effect")
-    draft = source.build(settings.kraft_settings(0, ()), ignored)
-    _announce(arguments, draft, settings.broker_id)
+        ignored.add(settings.connect, "the broker chooses the cluster id, so the configured one has no effect")
+    node_id = settings.generated_id if settings.broker_id is None else settings.broker_id
+    config = source.build(settings.kraft_settings(node_id), ignored)
     from quorate.node.kafka import zookeeper_mode
 
+    stored_id = zookeeper_mode.stored_id(config)
+    if settings.broker_id is None and stored_id is not None:
+        warnings, config = config.warnings, source.build(settings.kraft_settings(stored_id), IgnoredSettings())
+        config.warnings = warnings
+    _announce(arguments, config)
     try:
-        return zookeeper_mode.run(settings, draft, configure)
+        return zookeeper_mode.run(settings, config, is_empty=stored_id is None)
     except ConfigError as error:
-        raise draft.locate(error) from None
+        raise config.locate(error) from None
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -139,7 +139,7 @@ def run(arguments: argparse.Namespace) -> int:
     if zookeeper_mode.is_used(found) and not arguments.export:
         return _run_with_zookeeper(arguments, source, ZooKeeperSettings(found, ignored), ignored)
     config = source.build(source.settings, ignored)
-    _announce(arguments, config, config.node_id)
+    _announce(arguments, config)
     # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
         from quorate.node.kafka.export import export

@@ -169,11 +169,6 @@ class SecurityConfig:
         """Return the JAAS file's section ``LISTENER.KafkaServer``, or else ``KafkaServer``, or else None."""
         return self.jaas_sections.get(f"{listener.lower()}.{_SECTION}") or self.jaas_sections.get(_SECTION)
 
-    def copy_jaas_section(self, source: str, target: str) -> None:
-        """Make the listener ``target`` use the same section of the JAAS file as the listener ``source``."""
-        if section := self.jaas_section(source):
-            self.jaas_sections = {**self.jaas_sections, f"{target.lower()}.{_SECTION}": section}
-
     def login_modules(self, listener: str, mechanism: str) -> list[jaas.LoginModule]:
         """Return the login modules of a mechanism, in the precedence of Kafka's ``JaasContext``.
 

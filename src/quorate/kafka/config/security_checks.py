@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from quorate.common.settings import IgnoredSettings, Setting
-from quorate.kafka.config import java_options, tls, zookeeper_mode
+from quorate.kafka.config import java_options, tls
 from quorate.kafka.config.security import BEARER, CALLBACK_HANDLER, JAAS, SecurityConfig, split_key
 from quorate.kafka.config.server import ServerConfig
 from quorate.security.tls_settings import NONE
@@ -38,7 +38,6 @@ def check(
     served = {listener.name: listener.protocol for listener in (*config.listeners, *config.controller_listeners)}
     protocols = {config.controller_listener: config.controller_protocol, **served}
     _apply_java_options(security, environ, set(protocols.values()), ignored)
-    zookeeper_mode.share_jaas_section(config)
     for listener, protocol in served.items():
         security.principals(listener)
         if protocol.startswith("SASL"):

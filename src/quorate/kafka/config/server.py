@@ -106,8 +106,6 @@ class ServerConfig:
         """The id for unformatted directories if ``cluster_id`` is empty. By default, it is derived from ``voters``."""
         self.scram_users: Sequence[ScramUser] = ()
         self.initial_topics: Sequence[InitialTopic] = ()
-        self.fitted_topics: Sequence[str] = ()
-        """The internal topics that get a replica for each broker, up to three."""
         self.locate: Callable[[ConfigError], ConfigError] = lambda error: error
         """Adds the line or the variable to an error about a setting. The parser sets it."""
         self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())

@@ -59,10 +59,6 @@ _ONE_REPLICA = {
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
 }
-_INTERNAL_TOPICS = {
-    "offsets.topic.replication.factor": "__consumer_offsets",
-    "transaction.state.log.replication.factor": "__transaction_state",
-}
 
 
 class ImageSettings(NamedTuple):
@@ -75,7 +71,6 @@ class ImageSettings(NamedTuple):
         scram_users: The users to create in a new cluster.
         environ: The environment as the image passes it on to Kafka.
         initial_topics: The topics to create.
-        fitted_topics: See ``ServerConfig``. The images for ZooKeeper mode differ in their defaults for these.
     """
 
     settings: list[Setting]
@@ -84,7 +79,6 @@ class ImageSettings(NamedTuple):
     scram_users: list[ScramUser]
     environ: Mapping[str, str]
     initial_topics: Sequence[InitialTopic]
-    fitted_topics: Sequence[str] = ()
 
 
 def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
@@ -123,10 +117,12 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         ignored.warnings.append(f"{path} {message}")
     if is_single:
         _add_single_node(found)
+    elif has_zookeeper:
+        _add_defaults(found, _ONE_REPLICA)
     users = []
     if image is not None:
         # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
-        if not has_zookeeper and ("KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found)):
+        if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
             _add_defaults(found, _ONE_REPLICA)
         users = image.apply(found)
         image.report_unused()
@@ -135,8 +131,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         is_chosen = has_zookeeper and mounts.is_on_volume(volume, _read_bytes, os.path.exists)
         _add_defaults(found, {"log.dirs": folder if is_chosen else _log_dir()})
     ignored.warnings += _missed_volumes(found)
-    fitted = [topic for key, topic in _INTERNAL_TOPICS.items() if has_zookeeper and key not in found]
-    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics, fitted)
+    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics)
 
 
 def _read_bytes(path: str) -> bytes:

@@ -1,21 +1,19 @@
 """Translates the settings of a broker in ZooKeeper mode (Kafka 3 and older) into those of KRaft mode.
 
-Every such broker is a controller too. Its controller listener has a free port, and the host and the security settings
-of its inter-broker listener. The quorum knows it by a placeholder address, which ``node.kafka`` resolves
-through ZooKeeper (docs/decisions/0050).
+Such a broker is a cluster of its own, and its own controller (docs/decisions/0050). KRaft mode requires a controller
+listener, so the settings name one, but ``node.kafka`` never opens it.
 """
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
+from quorate.common.address import join_host_port
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.kafka.config.listeners import (
     ADVERTISED,
     BOOTSTRAP_SERVERS,
     CONTROLLER_ID_MAX,
     CONTROLLER_NAMES,
-    INTER_BROKER_NAME,
-    INTER_BROKER_PROTOCOL,
     LISTENERS,
     PROTOCOL_MAP,
     PROTOCOLS,
@@ -25,8 +23,10 @@ from quorate.kafka.config.server import PLAINTEXT, ServerConfig
 
 CONNECT = "zookeeper.connect"
 _LISTENER = "QUORUM"
-_PORT = 9093
-"""The port of the placeholder addresses."""
+_ADDRESS = "127.0.0.1:0"
+"""The address of the controller listener. Port 0 cannot conflict with another listener."""
+_SUGGESTED_PORT = 9593
+"""The controllers' port in ``kraft_variables``. Compose files often use the usual 9093 for a broker listener."""
 _SERVER = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?")
 _CHROOT = re.compile(r"(/(?!\.\.?(/|$))[!-.0-~]+)*")
 _SECURITY = {"zookeeper.set.acl": "false", "zookeeper.ssl.client.enable": "false", "zookeeper.protocol": "plaintext"}
@@ -41,16 +41,35 @@ def is_used(found: Mapping[str, Setting]) -> bool:
     )
 
 
-def placeholder(node_id: int) -> str:
-    """Return the host name by which the quorum knows a broker. DNS never resolves it (RFC 6761)."""
-    return f"broker-{node_id}.invalid"
+def inter_broker_host(config: ServerConfig) -> str:
+    """Return the host that a broker advertises to other brokers."""
+    (listener,) = (each for each in config.listeners if each.name == config.inter_broker_listener)
+    return (listener.advertised or (listener.host,))[0]
 
 
-def share_jaas_section(config: ServerConfig) -> None:
-    """Give the controller listener, if this module has added it, the inter-broker listener's JAAS section."""
-    is_added = any(each.advertised == (placeholder(config.node_id), _PORT) for each in config.controller_listeners)
-    if is_added:
-        config.security.copy_jaas_section(config.inter_broker_listener, _LISTENER)
+def endpoints(config: ServerConfig) -> list[str]:
+    """Return a broker's advertised listeners, as ``NAME://HOST:PORT``."""
+    return [f"{each.name}://{join_host_port(*each.advertised or (each.host, each.port))}" for each in config.listeners]
+
+
+def kraft_variables(config: ServerConfig, other_id: int, other_host: str) -> dict[str, str]:
+    """Return the variables with which this broker forms a cluster with another, both as controllers too."""
+    node_id = config.node_id + 1 if config.node_id == other_id else config.node_id
+    hosts = sorted({other_id: other_host, node_id: inter_broker_host(config)}.items())
+    bound = [f"{each.name}://{join_host_port(each.host, each.port)}" for each in config.listeners]
+    protocols = {each.name: each.protocol for each in config.listeners}
+    protocols[_LISTENER] = protocols[config.inter_broker_listener]
+    return {
+        "KAFKA_PROCESS_ROLES": "broker,controller",
+        "KAFKA_NODE_ID": str(node_id),
+        "KAFKA_CONTROLLER_QUORUM_VOTERS": ",".join(
+            f"{each}@{join_host_port(host, _SUGGESTED_PORT)}" for each, host in hosts
+        ),
+        "KAFKA_CONTROLLER_LISTENER_NAMES": _LISTENER,
+        "KAFKA_LISTENERS": ",".join([*bound, f"{_LISTENER}://:{_SUGGESTED_PORT}"]),
+        "KAFKA_ADVERTISED_LISTENERS": ",".join(endpoints(config)),
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": ",".join(map(":".join, protocols.items())),
+    }
 
 
 class ZooKeeperSettings:
@@ -60,9 +79,7 @@ class ZooKeeperSettings:
         connect: The setting ``zookeeper.connect``.
         chroot: The path that precedes all znodes, or an empty string.
         broker_id: The configured id, or None if it is to be generated.
-        first_generated_id: The lowest id that may be generated.
-        may_start_alone: Whether the broker begins a cluster if there is no ZooKeeper. This needs ``broker.id=1``,
-            so it is true for at most one broker of a cluster.
+        generated_id: The id of an empty broker without ``broker_id``.
     """
 
     def __init__(self, found: Mapping[str, Setting], ignored: IgnoredSettings) -> None:
@@ -80,24 +97,23 @@ class ZooKeeperSettings:
         self.connection_timeout_ms = self._number("zookeeper.connection.timeout.ms", 18_000, 1, _INT_MAX)
         self.broker_id = self._broker_id()
         highest = _INT_MAX if self.broker_id is not None else CONTROLLER_ID_MAX - 1
-        self.first_generated_id = self._number("reserved.broker.max.id", 1000, 0, highest) + 1
-        self.may_start_alone = self.broker_id == 1 and _text(found, "offsets.topic.replication.factor") == "1"
+        self.generated_id = self._number("reserved.broker.max.id", 1000, 0, highest) + 1
         self._replace_old_addresses(ignored)
-        self._add_controller_listener()
 
-    def kraft_settings(self, node_id: int, peers: Sequence[int]) -> list[Setting]:
-        """Return the settings of a node that joins the brokers ``peers``, or without them begins the cluster."""
-        advertised = self._found[ADVERTISED]
+    def kraft_settings(self, node_id: int) -> list[Setting]:
+        """Return the settings of a node that is the only broker and the only controller."""
+        default = ",".join(f"{each}:{each}" for each in PROTOCOLS)
+        protocols = self._found.get(PROTOCOL_MAP) or self.connect._replace(key=PROTOCOL_MAP, value=default)
         added = {
             "process.roles": "broker,controller",
             "node.id": str(node_id),
             CONTROLLER_NAMES: _LISTENER,
-            BOOTSTRAP_SERVERS: ",".join(f"{placeholder(each)}:{_PORT}" for each in peers or (node_id,)),
-            "controller.quorum.auto.join.enable": "true",
+            BOOTSTRAP_SERVERS: _ADDRESS,
         }
         return [
             *self._found.values(),
-            _appended(advertised, f"{_LISTENER}://{placeholder(node_id)}:{_PORT}"),
+            _appended(protocols, f"{_LISTENER}:{PLAINTEXT}"),
+            _appended(self._found[LISTENERS], f"{_LISTENER}://{_ADDRESS}"),
             *(self.connect._replace(key=key, value=value) for key, value in added.items()),
         ]
 
@@ -142,25 +158,6 @@ class ZooKeeperSettings:
                 found[ADVERTISED] = found[LISTENERS]._replace(key=ADVERTISED)
         for key, setting in unused.items():
             ignored.add(setting, f"has no effect, because {ADVERTISED if 'advertised' in key else LISTENERS} is set")
-
-    def _add_controller_listener(self) -> None:
-        found = self._found
-        name = (_text(found, INTER_BROKER_NAME) or _text(found, INTER_BROKER_PROTOCOL) or PLAINTEXT).upper()
-        default = ",".join(f"{each}:{each}" for each in PROTOCOLS)
-        protocols = found.get(PROTOCOL_MAP) or self.connect._replace(key=PROTOCOL_MAP, value=default)
-        # The parser reports an inter-broker listener that is missing from either list.
-        protocol = re.search(rf"(?:^|,)\s*{re.escape(name)}\s*:\s*(\w+)", protocols.value.upper())
-        host = re.search(rf"(?:^|,)\s*{re.escape(name)}://([^,]*):[0-9]+", found[LISTENERS].value, re.IGNORECASE)
-        found[PROTOCOL_MAP] = _appended(protocols, f"{_LISTENER}:{PLAINTEXT if protocol is None else protocol[1]}")
-        found[LISTENERS] = _appended(found[LISTENERS], f"{_LISTENER}://{'' if host is None else host[1]}:0")
-        prefix = f"listener.name.{name.lower()}."
-        for key, setting in list(found.items()):
-            if key.startswith(prefix):
-                copy = f"listener.name.{_LISTENER.lower()}.{key.removeprefix(prefix)}"
-                found.setdefault(copy, setting._replace(key=copy))
-            elif key == "sasl.mechanism.inter.broker.protocol":
-                copy = "sasl.mechanism.controller.protocol"
-                found.setdefault(copy, setting._replace(key=copy))
 
 
 def _parse_connect(setting: Setting) -> tuple[list[tuple[str, int]], str]:

@@ -27,21 +27,20 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def read(environ: dict[str, str], peers: tuple[int, ...] = ()) -> tuple[ZooKeeperSettings, ServerConfig]:
+def read(environ: dict[str, str]) -> tuple[ZooKeeperSettings, ServerConfig]:
     ignored = IgnoredSettings()
     image = variables.read(environ, [], ignored)
     found = {setting.key: setting for setting in image.settings}
     assert zookeeper_mode.is_used(found)
     settings = ZooKeeperSettings(found, ignored)
-    return settings, parser.build(settings.kraft_settings(5, peers), image.file, "here", image.environ, ignored)
+    return settings, parser.build(settings.kraft_settings(5), image.file, "here", image.environ, ignored)
 
 
-def test_first_broker_is_the_only_voter_and_a_later_one_joins() -> None:
+def test_broker_is_the_only_voter_and_its_internal_topics_have_one_replica() -> None:
     settings, first = read({"KAFKA_ZOOKEEPER_CONNECT": "a, [::1]:2182,b:2183/kafka/one", "KAFKA_BROKER_ID": "-1"})
     assert (settings.servers, settings.chroot) == ([("a", 2181), ("::1", 2182), ("b", 2183)], "/kafka/one")
-    assert (settings.broker_id, settings.first_generated_id) == (None, 1001)
-    assert (first.voters, first.warnings) == ({5: ("broker-5.invalid", 9093)}, [])
-    assert read(CONNECT, (2,))[1].voters == {-1: ("broker-2.invalid", 9093)}
+    assert (settings.broker_id, settings.generated_id) == (None, 1001)
+    assert (list(first.voters), first.get("offsets.topic.replication.factor"), first.warnings) == ([5], 1, [])
 
 
 @pytest.mark.parametrize(
@@ -60,11 +59,10 @@ def test_old_hosts_and_ports_become_listeners(
 ) -> None:
     _, config = read(environ)
     assert [((each.host, each.port), each.advertised) for each in config.listeners] == [(bound, advertised)]
-    assert [(each.host, each.port) for each in config.controller_listeners] == [(bound[0], 0)]
     assert config.warnings == []
 
 
-def test_controller_listener_has_the_security_of_the_inter_broker_listener() -> None:
+def test_suggested_controller_listener_has_the_protocol_of_the_inter_broker_listener() -> None:
     environ = {
         **CONNECT,
         "KAFKA_LISTENERS": "OUT://:1,IN://10.0.0.1:2",
@@ -74,32 +72,9 @@ def test_controller_listener_has_the_security_of_the_inter_broker_listener() -> 
         "KAFKA_LISTENER_NAME_IN_SASL_ENABLED_MECHANISMS": "PLAIN",
         "KAFKA_LISTENER_NAME_IN_PLAIN_SASL_JAAS_CONFIG": LOGIN,
     }
-    _, config = read(environ, (2,))
-    (listener,) = config.controller_listeners
-    assert (listener.host, listener.protocol) == ("10.0.0.1", "SASL_PLAINTEXT")
-    assert config.security.users(listener.name) == {"a": "b"}
-
-
-@pytest.mark.parametrize("general", ["", f"KafkaServer {{ {LOGIN.replace('user_a', 'user_guest')} }};"])
-def test_controller_listener_has_the_jaas_section_of_the_inter_broker_listener(root: Path, general: str) -> None:
-    (root / "jaas.conf").write_text(f"in.KafkaServer {{ {LOGIN} }};\n{general}")
-    environ = {
-        **CONNECT,
-        "KAFKA_LISTENERS": "IN://:2",
-        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "IN:SASL_PLAINTEXT",
-        "KAFKA_INTER_BROKER_LISTENER_NAME": "IN",
-        "KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL": "PLAIN",
-        "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN",
-        "KAFKA_OPTS": f"-Djava.security.auth.login.config={root}/jaas.conf",
-    }
-    _, config = read(environ, (2,))
-    assert config.security.users(config.controller_listener) == {"a": "b"}
-
-
-@pytest.mark.parametrize(("broker", "replicas", "expected"), [("1", "1", True), ("2", "1", False), ("1", "3", False)])
-def test_only_a_single_broker_1_may_start_alone(broker: str, replicas: str, expected: bool) -> None:
-    settings, _ = read({**CONNECT, "KAFKA_BROKER_ID": broker, "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": replicas})
-    assert settings.may_start_alone is expected
+    suggested = zookeeper_mode.kraft_variables(read(environ)[1], 5, "other")
+    assert suggested["KAFKA_LISTENER_SECURITY_PROTOCOL_MAP"] == "OUT:PLAINTEXT,IN:SASL_PLAINTEXT,QUORUM:SASL_PLAINTEXT"
+    assert suggested["KAFKA_CONTROLLER_QUORUM_VOTERS"] == "5@other:9593,6@10.0.0.1:9593"
 
 
 @pytest.mark.parametrize(
