@@ -78,7 +78,6 @@ nav:
           - transactions/sqlalchemy.md
           - transactions/django.md
           - transactions/fastapi.md
-          - transactions/zope.md
           - transactions/kv.md
           - transactions/zookeeper.md
           - transactions/participants.md

@@ -15,7 +15,7 @@ participant's part of a global transaction.
     Quorate's key-value store.
 ``protocol.participant``
     The interface for your own participants. ``conformance`` is the kit that tests one.
-``sqlalchemy``, ``django``, ``fastapi``, ``zope``
+``sqlalchemy``, ``django``, ``fastapi``
     The framework integrations.
 ``protocol.commit``, ``protocol.recovery``
     The protocol, written as flows (``protocol.flow``) that the ``executors`` run.

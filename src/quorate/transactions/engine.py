@@ -666,13 +666,6 @@ class TransactionState:
                 part.participant.let_go(part.branch)
         return ended
 
-    def decide(self) -> Flow[CommitResult]:
-        """Run the commit up to the decision. The caller must apply it before it returns the connections.
-
-        Raises AbortedError or InDoubtError.
-        """
-        return (yield from self._commit(True))
-
     def _commit(self, early: bool) -> Flow[CommitResult]:
         decisions, by = self.engine.log, self.engine.by
         was_prepared = self._leave_open(COMMITTING) == PREPARED

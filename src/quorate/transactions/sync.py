@@ -45,7 +45,6 @@ from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.znodes import Znodes
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
-from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.write_set import SyncKv
@@ -385,7 +384,7 @@ class Transaction(BaseTransaction):
             self._txn.write_set = self._znodes.write_set
         return self._znodes
 
-    def conclude(self) -> None:
+    def _conclude(self) -> None:
         """Hand Django's connections back and run the hooks. It is called in the application's thread after the end."""
         if self._txn.state not in ENDED:
             return
@@ -418,7 +417,7 @@ class Transaction(BaseTransaction):
             else:
                 self._enlisted.commit()
         finally:
-            self.conclude()
+            self._conclude()
 
     def _check_django(self) -> None:
         """Roll back and raise AbortedError if Django has marked a connection for rollback."""
@@ -430,12 +429,15 @@ class Transaction(BaseTransaction):
 
     def end_by_commit(self) -> None:
         """Commit without going through SQLAlchemy."""
-        ended = self._run_decision(self._txn.commit())
-        if not ended.applied and not self.coordinator.later(lambda: self.apply(ended)):
+        try:
+            ended = self.coordinator.executor.run(self._txn.commit())
+        except BaseException:
+            self._txn.return_sessions()
+            raise
+        self._release_if_applied(ended)
+        if not ended.applied and not self.coordinator.later(lambda: self._apply(ended)):
             # Backpressure: too many decisions are waiting to be applied, so this caller waits.
-            self.apply(ended)
-
-    # ---- The separate phases, for frameworks that have their own two-phase commit
+            self._apply(ended)
 
     def prepare(self) -> None:
         """Run only the first phase. Afterwards the transaction can only be committed or rolled back.
@@ -449,25 +451,7 @@ class Transaction(BaseTransaction):
             self._txn.return_sessions()
             raise
 
-    def decide(self) -> CommitResult:
-        """Write the decision. Unless the result says that it is applied, the caller must call ``apply``.
-
-        Raises:
-            AbortedError: The transaction is rolled back everywhere.
-            InDoubtError: It is unknown whether the decision was written.
-        """
-        return self._run_decision(self._txn.decide())
-
-    def _run_decision(self, flow: Flow[CommitResult]) -> CommitResult:
-        try:
-            ended = self.coordinator.executor.run(flow)
-        except BaseException:
-            self._txn.return_sessions()
-            raise
-        self._release_if_applied(ended)
-        return ended
-
-    def apply(self, ended: CommitResult) -> None:
+    def _apply(self, ended: CommitResult) -> None:
         """Send the decision to the participants. Unreachable ones are left to recovery."""
         try:
             record = self.coordinator.executor.run(self._txn.apply(ended))
@@ -492,7 +476,7 @@ class Transaction(BaseTransaction):
         try:
             self._roll_back()
         finally:
-            self.conclude()
+            self._conclude()
 
     def _roll_back(self) -> None:
         if self._enlisted is None:

@@ -4,7 +4,7 @@ In the store or the ensemble that holds the decision log, they are attached to t
 needs no prepare (``logs``). In any other store they become a branch (``participants.kv``).
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from quorate.common.awaiting import Calls, must_await
@@ -57,17 +57,6 @@ class WriteSet:
     def _expect(self, key: str | bytes, version: int | None) -> None:
         if version is not None:
             self._conditions["write", key_bytes(key)] = version_is(key, version)
-
-    def mark(self) -> Callable[[], None]:
-        """Return a function that undoes all later writes, as a savepoint does. Later reads are still validated."""
-        conditions, writes = dict(self._conditions), dict(self._writes)
-
-        def undo() -> None:
-            reads = {which: condition for which, condition in self._conditions.items() if which[0] == "read"}
-            self._conditions = reads | {which: found for which, found in conditions.items() if which[0] == "write"}
-            self._writes = dict(writes)
-
-        return undo
 
     def conditions(self) -> Sequence[Condition]:
         return list(self._conditions.values())

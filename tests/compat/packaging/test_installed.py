@@ -182,7 +182,6 @@ USES = {
     "sqlalchemy": "import quorate.transactions.sqlalchemy",
     "tls": "from quorate.runtime.tls.keystore import _read_pkcs12; _read_pkcs12(b'', '', 'keys.p12')",
     "valkey": "from quorate.cluster.services.redis import find; find('/nowhere')",
-    "zope": "import quorate.transactions.zope",
 }
 """For each extra, code that reaches the place that needs it."""
 REPORT = "try:\n    {}\nexcept Exception as error:\n    print(type(error).__name__, error)"

@@ -1,4 +1,4 @@
-"""Kafka events beside the rows of SQLAlchemy, Django and Zope, on a real PostgreSQL and a real broker."""
+"""Kafka events beside the rows of SQLAlchemy and Django, on a real PostgreSQL and a real broker."""
 
 import asyncio
 import gc
@@ -9,7 +9,6 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
-import transaction
 from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -22,7 +21,6 @@ from quorate.errors import UsageError
 from quorate.transactions import AbortedError
 from quorate.transactions import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
-from quorate.transactions.zope import join
 
 
 @pytest.fixture
@@ -182,31 +180,6 @@ def test_async_sessions(shop: Shop, driver: str) -> None:
 
     asyncio.run(main())
     assert (shop.rows(), shop.events()) == (["a", "b"], ["a", "b", "no row"])
-
-
-def test_zope_savepoints_keep_rows_and_events_equal(shop: Shop, coordinator: Coordinator) -> None:
-    manager = transaction.TransactionManager()
-
-    def order(item: str) -> None:
-        joined = join(coordinator, manager)
-        joined.enlist("orders").execute(f"insert into {shop.name} values (%s)", (item,))
-        joined.enlist("events").send(shop.name, item)
-
-    with manager:
-        join(coordinator, manager)
-        before_enlisting = manager.savepoint()
-        order("dropped")
-        before_enlisting.rollback()
-        order("a")
-        savepoint = manager.savepoint()
-        for _ in range(2):
-            order("dropped")
-            savepoint.rollback()
-        order("b")
-    with suppress(KeyError), manager:
-        order("aborted")
-        raise KeyError
-    assert shop.rows() == shop.events() == ["a", "b"]
 
 
 _DJANGO = """

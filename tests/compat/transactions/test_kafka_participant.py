@@ -15,6 +15,7 @@ import pytest
 from confluent_kafka import OFFSET_END, Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
+from tests.support.decisions import decide_only
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
@@ -74,7 +75,7 @@ class Shop:
         tx = self.coordinator(**options).transaction()
         for value in values:
             tx.enlist("events").send(self.topic, value, key=value)
-        return tx, tx.decide()
+        return tx, decide_only(tx)
 
     def request(self, api: str, version: int, **fields: Any) -> Any:
         """Send a request to the transaction coordinator until it is not busy."""
@@ -311,7 +312,7 @@ def test_another_coordinator_commits(shop: Shop) -> None:
     tx, decision = shop.decided("a", "b", "c")
     sweep(shop)
     assert shop.values() == ["a", "b", "c"]
-    tx.apply(decision)
+    tx._apply(decision)
     assert sweep(shop).heuristic == []
 
 
@@ -356,7 +357,7 @@ def test_events_are_published_exactly_once_after_kafka_has_ended_the_branch(
         shop.terminate()
     if first == "recovery":
         assert sweep(shop).heuristic == []
-    tx.apply(decision)
+    tx._apply(decision)
     assert sweep(shop).heuristic == []
     assert shop.values() == ["a", "b", "c"]
 
@@ -480,7 +481,7 @@ def test_consumer_that_started_from_the_old_offsets_must_rewind(shop: Shop) -> N
     dead = shop.coordinator().transaction()
     dead.enlist("events").send(shop.topic, "0")
     dead.enlist("events").send_offsets({(topic, 0): 1}, shop.topic)
-    dead.decide()
+    decide_only(dead)
     shop.end(dead, commit=False)
     coordinator, consumer = shop.coordinator(), shop.consumer()
     consumer.subscribe([topic])

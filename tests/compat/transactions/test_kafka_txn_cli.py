@@ -28,7 +28,7 @@ producer.send(name, "apples", key="fruit", headers={"trace": "7"})
 producer.send_offsets({(name, 0): 42}, name + "-readers")
 tx.prepare()
 if last_step == "decide":
-    tx.decide()
+    tx.coordinator.executor.run(tx._txn._commit(early=True))
 print(tx.gtid, flush=True)
 os._exit(0)
 """

@@ -14,7 +14,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session
 from tests.support import snippets
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
-from tests.support.decisions import drop_database_logs, stored_records
+from tests.support.decisions import decide_only, drop_database_logs, stored_records
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
@@ -425,7 +425,7 @@ def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> No
     with coordinator_in(bank, "stock") as old, coordinator_in(bank, "stock") as new:
         tx = old.transaction()
         move(tx)
-        ended = old.executor.run(tx._txn.decide())
+        ended = decide_only(tx)
         old.engine.log.commits.clear()
         bank.my_run("delete from quorate_decisions")
         old.executor.run(new.engine._losses.witnesses(new.engine.participants, "new"))

@@ -16,7 +16,7 @@ import pytest
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.clusters import http_addresses, running_cluster, store_client
-from tests.support.decisions import stored_records
+from tests.support.decisions import decide_only, stored_records
 from tests.support.intents import SPACE, Steps
 from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
@@ -536,6 +536,6 @@ def test_a_sweep_leaves_a_running_commit_to_its_own_process(tmp_path: Path) -> N
         tx = coordinator.transaction(TRANSACTION_TIMEOUT)
         tx.enlist("stock").put("a", b"new")
         tx.prepare()
-        decided = tx.decide()
+        decided = decide_only(tx)
         assert coordinator.sweep().committed == []
-        tx.apply(decided)
+        tx._apply(decided)

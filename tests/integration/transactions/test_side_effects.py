@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import transaction
 from sqlalchemy import create_engine, text
 from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import only_mariadb
@@ -23,7 +22,6 @@ from tests.unit.transactions.memory import Memory, Store
 from quorate.transactions import AbortedError, MariaDB, Vote
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.sync import Coordinator, Transaction
-from quorate.transactions.zope import join
 
 LIMITS = Path(__file__).parents[3] / "docs" / "transactions" / "limits.md"
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
@@ -60,17 +58,9 @@ def no_voter() -> Memory:
 # ---- Branches that appear to be read-only
 
 
-@pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy", "Zope"])
+@pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy"])
 def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Path, through: str) -> None:
     def work(coordinator: Coordinator) -> None:
-        if through == "Zope":
-            with (
-                transaction.TransactionManager() as manager
-            ):  # the thread-local manager would carry the failed transaction into the next test
-                data_manager = join(coordinator, manager)
-                data_manager.enlist("orders").execute(ENTRY)
-                data_manager.enlist("refuses")
-            return
         with coordinator.transaction() as tx:
             if through == "SQLAlchemy":
                 tx.enlist(engine).execute(text(ENTRY))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.faults.chaos.transactions.crash_runner import crash_each
-from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
+from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, warm_up
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.clusters import running_cluster, steady_leader
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
@@ -25,7 +25,7 @@ from quorate.transactions.protocol.recovery import SweepReport
 TIMEOUT = 2.0
 AT_ONCE = 6
 """The number of transactions started in parallel. It is small because their timeout is short."""
-LATER = ("pause", "zope", "postgres", "mariadb")
+LATER = ("pause", "postgres", "mariadb")
 Point = tuple[str, str]
 
 
@@ -81,10 +81,7 @@ class Setup:
         # The first transfer also checks the servers' settings.
         for _ in range(2):
             seen.clear()
-            if "zope" in self.task:
-                move_by_zope(coordinator, ACCOUNTS, AMOUNT)
-            else:
-                assert move(coordinator, ACCOUNTS, AMOUNT) == "committed"
+            assert move(coordinator, ACCOUNTS, AMOUNT) == "committed"
         incidental = (": begin", "amend", "register", "register, durably", ": connect")
         found = [point for point in dict.fromkeys(list(seen)) if not point[1].endswith(incidental)]
         coordinator.close()
@@ -156,13 +153,6 @@ def test_coordinator_crash_at_every_point(stage: Setup) -> None:
     crash_at_every_point(stage)
 
 
-def test_crash_at_every_point_of_zope_commit(bank: Bank, tmp_path: Path) -> None:
-    """Zope's ``commit`` prepares, the last vote decides, and ``tpc_finish`` applies the decision."""
-    stage = Setup(bank, str(tmp_path / "decisions"))
-    stage.task["zope"] = True
-    crash_at_every_point(stage)
-
-
 def crash_at_every_point(stage: Setup) -> None:
     points = stage.points()
     tasks = [stage.task | {"account": number, "strike": list(point)} for number, point in enumerate(points, 1)]
@@ -186,7 +176,6 @@ def test_log_inside_a_database_at_every_point(bank: Bank, home: str, fault: str)
     elif fault in ("postgres", "mariadb"):
         test_database_crash_at_every_point(stage, fault)
     else:
-        stage.task |= {"zope": True} if fault == "zope" else {}
         crash_at_every_point(stage)
 
 

@@ -5,8 +5,8 @@ Its only argument is a task in JSON::
     {"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}
 
 ``crash_point`` is the crash point. With ``znodes``, a path, the money goes from PostgreSQL to a child of that znode.
-With ``zope``, Zope's transaction manager is used. Without ``crash_point`` the worker keeps transferring 1 on random
-accounts, and prints ``<outcome> <account>`` for each transfer.
+Without ``crash_point`` the worker keeps transferring 1 on random accounts, and prints ``<outcome> <account>`` for
+each transfer.
 """
 
 import json
@@ -61,33 +61,6 @@ def move(coordinator: Coordinator, account: int, amount: int, early: bool = Fals
     return "committed"
 
 
-class Bystander:
-    """A second data manager in the Zope transaction, so that Quorate's is not the only one."""
-
-    transaction_manager = None
-
-    def _nothing(self, transaction: Any) -> None:
-        return
-
-    abort = tpc_begin = commit = tpc_vote = tpc_finish = tpc_abort = _nothing
-
-    def sortKey(self) -> str:  # noqa: N802  # IDataManager's name
-        return "bystander"
-
-
-def move_by_zope(coordinator: Coordinator, account: int, amount: int) -> None:
-    import transaction
-
-    from quorate.transactions.zope import join
-
-    with transaction.manager as zopes:
-        zopes.join(Bystander())
-        ours = join(coordinator)
-        ours.enlist("orders").execute("update accounts set balance = balance - %s where id = %s", (amount, account))
-        with ours.enlist("stock").cursor() as cursor:
-            cursor.execute("update accounts set balance = balance + %s where id = %s", (amount, account))
-
-
 def move_to_znode(coordinator: Coordinator, znodes: str, account: int, amount: int) -> None:
     """Transfer the amount from PostgreSQL to the account's znode below ``znodes``."""
     path = f"{znodes}/{account}"
@@ -119,8 +92,6 @@ def die(task: dict[str, Any]) -> None:
     armed = True
     if "znodes" in task:
         move_to_znode(coordinator, task["znodes"], task["account"], AMOUNT)
-    elif "zope" in task:
-        move_by_zope(coordinator, task["account"], AMOUNT)
     else:
         # On a busy machine a transaction may time out before its point. The next one then takes the fault.
         while move(coordinator, task["account"], AMOUNT) == "aborted":
