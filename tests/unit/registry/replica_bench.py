@@ -48,7 +48,7 @@ class Bench:
     def new_replica(self) -> CatalogReplica:
         return CatalogReplica(self.env, cast("KvService", self), cast("Forwarder", self))
 
-    def submit(self, service: object, command: bytes, callback: Callable[[int, bytes], None]) -> None:
+    def submit(self, command: bytes, callback: Callable[[int, bytes], None]) -> None:
         self.submitted.append((change_rows_of(command[commands.HEAD.size :])[1], callback))
 
     def _read(self, callback: Callable[[bool], None], staleness: int) -> None:
