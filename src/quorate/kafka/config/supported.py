@@ -223,48 +223,6 @@ NO_EFFECT = {
 }
 """The reasons why the other broker, topic and group settings have no effect. The first matching pattern applies."""
 
-NOTES = {
-    "broker.session.timeout.ms": (
-        "With the default value, a silent broker that is also a controller is fenced after 3 s. "
-        "See [broker failures](kafka.md#when-a-broker-dies)."
-    ),
-    "connections.max.reauth.ms": "Also per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls).",
-    "ssl.cipher.suites": "TLS 1.3 is offered if `TLS_AES_256_GCM_SHA384` is listed.",
-    "ssl.client.auth": "As in Kafka, `SASL_SSL` listeners use only their own `listener.name.NAME.ssl.client.auth`.",
-    "compression.type": "See [Compression](kafka.md#compression).",
-    "compression.zstd.level": "Levels above 19 act as 19, which bounds the compressor's memory.",
-    "controller.quorum.bootstrap.servers": (
-        "It is enough for a single controller, for brokers, and for directories that Kafka formatted with "
-        "`--standalone` or `--initial-controllers`. Otherwise, list the controllers in `controller.quorum.voters`."
-    ),
-    "controller.quorum.election.timeout.ms": (
-        "500 if it is not set. It rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
-    ),
-    "flush.ms": "Each partition has its own timer. Kafka checks only every `log.flush.scheduler.interval.ms`.",
-    "group.consumer.assignment.interval.ms": "A new coordinator does not wait for the rest of the interval.",
-    "log.flush.scheduler.interval.ms": "It is only the default of `log.flush.interval.ms`.",
-    "max.connections": "A connection above the limit is closed. Kafka leaves it in the accept queue.",
-    "metadata.log.max.record.bytes.between.snapshots": (
-        "8 MiB if it is not set. A snapshot is also taken after 50,000 entries, and above three segments."
-    ),
-    "metadata.log.segment.bytes": "8 MiB if it is not set.",
-    "min.insync.replicas": "The controller's file sets the [cluster's default](kafka.md#durability) once.",
-    "node.id": "At most 65534 on a controller.",
-    "offsets.topic.compression.codec": "Batches above 8 MiB are not compressed.",
-    "queued.max.request.bytes": (
-        "It limits partially received requests, and is at least `socket.request.max.bytes`. -1 means 512 MiB. Above "
-        "the limit, Quorate closes a connection, whereas Kafka stops reading."
-    ),
-    "segment.index.bytes": "It is checked once in 256 batches, so an index may exceed it by that many entries.",
-    "socket.listen.backlog.size": "With the default value, the backlog is 4096.",
-    **dict.fromkeys(
-        ("replica.socket.receive.buffer.bytes", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"),
-        "With the default value, the kernel sizes the buffer.",
-    ),
-    "unclean.leader.election.enable": "As in Kafka, the default that counts is the controller's.",
-}
-"""Differences from Kafka and other remarks on supported settings, in Markdown."""
-
 
 def has_effect(key: ConfigKey) -> bool:
     """Return whether a topic or group setting is supported. Most are if the broker setting for their default is."""

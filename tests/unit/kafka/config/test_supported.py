@@ -4,7 +4,7 @@ from scripts import kafka_settings
 
 from quorate.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
 from quorate.kafka.config import definitions, groups
-from quorate.kafka.config.supported import NO_EFFECT, NOTES
+from quorate.kafka.config.supported import NO_EFFECT
 
 
 def test_page_of_settings_is_current() -> None:
@@ -18,7 +18,7 @@ def test_every_setting_without_effect_has_a_reason() -> None:
 
 
 def test_notes_are_about_supported_settings() -> None:
-    assert NOTES.keys() <= kafka_settings.supported()
+    assert kafka_settings.NOTES.keys() <= kafka_settings.supported()
 
 
 def test_description_says_that_a_setting_has_no_effect_exactly_if_the_page_does() -> None:
