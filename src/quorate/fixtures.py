@@ -109,7 +109,7 @@ def _mark(item: pytest.Item, cluster: "Cluster") -> None:
     item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(time.time(), sizes))
 
 
-def _end_rules(cluster: "Cluster") -> str:
+def _end_rules(cluster: "Cluster") -> str | None:
     from quorate.testing import ClusterError
 
     try:

@@ -28,12 +28,12 @@ RECORD_MAX_BYTES: Final = 100 << 20
 """The default of ``socket.request.max.bytes``, beyond which a broker closes the connection."""
 
 
-def number(least: int, most: int = (1 << 63) - 1) -> Callable[[str], int]:
+def number(minimum: int, maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
     """Return an argument type for whole numbers in a range."""
 
     def parse(text: str) -> int:
-        if not (text.isascii() and text.isdigit() and len(text) < 20 and least <= int(text) <= most):
-            raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected a number from {least} to {most}")
+        if not (text.isascii() and text.isdigit() and len(text) < 20 and minimum <= int(text) <= maximum):
+            raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected a number from {minimum} to {maximum}")
         return int(text)
 
     return parse

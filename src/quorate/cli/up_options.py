@@ -199,7 +199,7 @@ def _items(options: Iterable[str]) -> list[str]:
     return [item.strip() for option in options for item in option.split(",")]
 
 
-def _number(option: str, text: str, most: int) -> int:
-    if not re.fullmatch(r"[0-9]{1,5}", text) or not 1 <= int(text) <= most:
-        raise UsageError(f"{option}: expected a number from 1 to {most}, found {text!r}")
+def _number(option: str, text: str, maximum: int) -> int:
+    if not re.fullmatch(r"[0-9]{1,5}", text) or not 1 <= int(text) <= maximum:
+        raise UsageError(f"{option}: expected a number from 1 to {maximum}, found {text!r}")
     return int(text)

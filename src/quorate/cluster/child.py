@@ -66,7 +66,7 @@ class Child:
         self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False
         """True if the child was stopped deliberately and must not be restarted."""
-        self.line: socket.socket | None = None
+        self.fault_channel: socket.socket | None = None
         """The socket on which its process receives injected faults (``runtime.net.faults``)."""
         self.process: Process | None = None
         self.role = DOWN

@@ -330,7 +330,7 @@ class ControlServer:
         self._hang_up(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         ours.setblocking(False)
-        child.line = ours
+        child.fault_channel = ours
         self._held.pop(child.name, None)
 
         def hear() -> None:
@@ -341,7 +341,7 @@ class ControlServer:
         self._sent[child.name] = self._state(child)
         return theirs, self._sent[child.name]
 
-    def _send_state(self, name: str, line: socket.socket, state: bytes) -> None:
+    def _send_state(self, name: str, channel: socket.socket, state: bytes) -> None:
         """Replace the file with a member's fault state, and send the member its path. Raises OSError."""
         path = os.path.join(self._folder, f"faults-{name.replace('/', '-')}")
         with open(f"{path}.new", "wb") as file:
@@ -350,13 +350,13 @@ class ControlServer:
         self._sent[name] = state
         # If the channel is full, the member will read the file anyway. If it has died, its successor will.
         with suppress(OSError):
-            line.send(os.fsencode(path))
+            channel.send(os.fsencode(path))
 
     def _hang_up(self, child: Child) -> None:
-        if child.line is not None:
-            self._selector.unregister(child.line)
-            child.line.close()
-            child.line = None
+        if child.fault_channel is not None:
+            self._selector.unregister(child.fault_channel)
+            child.fault_channel.close()
+            child.fault_channel = None
 
     def _require_network_faults(self, child: Child) -> None:
         """Raise UsageError unless the child supports network faults."""
@@ -395,12 +395,14 @@ class ControlServer:
 
     def _broadcast(self, *, await_paused: bool = False) -> tuple[Condition, str]:
         """Send each member its fault state. A paused member reads it when it resumes."""
-        fault_states = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
+        fault_states = {
+            name: self._state(child) for name, child in self._children.items() if child.fault_channel is not None
+        }
         for name, state in fault_states.items():
-            line = self._children[name].line
-            if line is not None and self._sent[name] != state:
+            channel = self._children[name].fault_channel
+            if channel is not None and self._sent[name] != state:
                 with suppress(OSError):  # The request then times out.
-                    self._send_state(name, line, state)
+                    self._send_state(name, channel, state)
 
         def held() -> bool:
             # Another client may have changed the state meanwhile.

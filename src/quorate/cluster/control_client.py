@@ -25,9 +25,10 @@ class SupervisorTimeoutError(ClusterError):
     """The supervisor exists, but did not respond."""
 
 
-def never_fired(rules: Iterable[Mapping[str, Any]]) -> str:
-    """Return a message about the described rules that never fired, or "" if all did."""
-    return "; ".join(f"the rule `{row['service']} {row['rule']}` never fired" for row in rules if not row["fired"])
+def never_fired(rules: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return a message about the described rules that never fired, or None if all did."""
+    messages = [f"the rule `{row['service']} {row['rule']}` never fired" for row in rules if not row["fired"]]
+    return "; ".join(messages) or None
 
 
 class ControlClient:

@@ -125,7 +125,7 @@ class DataFolder:
             return messages + self._complete(pinned)
         ports = list(_all_ports(self.ports))
         for port in ports:
-            reason = "" if port in pinned else _unavailable_reason(port, HOST, self.options.bind)
+            reason = None if port in pinned else _unavailable_reason(port, HOST, self.options.bind)
             reason = "it is also given with --port" if ports.count(port) > 1 else reason
             if reason:
                 raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
@@ -261,9 +261,9 @@ class DataFolder:
             for number, ports in enumerate(self.ports[name], 1):
                 for port in list({**service.ports, **ports}):
                     before = ports.get(port)
-                    reason = "" if before is None else _unavailable_reason(before, HOST, bind)
+                    reason = None if before is None else _unavailable_reason(before, HOST, bind)
                     if before in pinned:
-                        reason = "" if pinned[before] == (name, number - 1, port) else "it is given with --port"
+                        reason = None if pinned[before] == (name, number - 1, port) else "it is given with --port"
                     if before is None or reason:
                         ports[port] = _free_port(kept, bind)
                         kept.add(ports[port])
@@ -379,8 +379,8 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tupl
     return {}, messages
 
 
-def _reserve(base: int, ports: Ports, bind: str) -> str:
-    """Reserve the ports from ``base`` on until this process exits. Return the reason if that fails, otherwise "".
+def _reserve(base: int, ports: Ports, bind: str) -> str | None:
+    """Reserve the ports from ``base`` on until this process exits. Return the reason if that fails, otherwise None.
 
     Until the members listen, their ports look free to other clusters that start at the same time. The lock is the UDP
     port ``base``: unlike a file, it is the same for all users, and leaves nothing behind.
@@ -396,7 +396,7 @@ def _reserve(base: int, ports: Ports, bind: str) -> str:
             if reason := _unavailable_reason(port, HOST, bind):
                 return f"port {port}: {reason}"
         lock.detach()
-    return ""
+    return None
 
 
 def _free_port(excluded: set[int], bind: str) -> int:
@@ -408,8 +408,8 @@ def _free_port(excluded: set[int], bind: str) -> int:
     raise UsageError("no free port was found; name some with --port-base")
 
 
-def _unavailable_reason(port: int, *hosts: str) -> str:
-    """Return the reason why a server could not listen on ``port`` at one of ``hosts``, or "" if it could."""
+def _unavailable_reason(port: int, *hosts: str) -> str | None:
+    """Return the reason why a server could not listen on ``port`` at one of ``hosts``, or None if it could."""
     for host in dict.fromkeys(hosts):
         with socket.socket() as probe:
             # Servers set this too, so that connections in TIME_WAIT do not count.
@@ -420,7 +420,7 @@ def _unavailable_reason(port: int, *hosts: str) -> str:
                 probe.listen(1)
             except OSError as error:
                 return _reason(error)
-    return ""
+    return None
 
 
 def _owner(lock: int) -> int:

@@ -70,17 +70,17 @@ class Table:
         )
         return [Table(item, f"{self.key(key)}[{index}]", self.file) for index, item in enumerate(found)]
 
-    def number(self, key: str, least: int, most: int, default: int | None = None) -> int:
-        expected = f"a number from {least} to {most}"
-        return int(self._get(key, default, expected, lambda value: type(value) is int and least <= value <= most))
+    def number(self, key: str, minimum: int, maximum: int, default: int | None = None) -> int:
+        expected = f"a number from {minimum} to {maximum}"
+        return int(self._get(key, default, expected, lambda value: type(value) is int and minimum <= value <= maximum))
 
     def boolean(self, key: str, default: bool) -> bool:
         return bool(self._get(key, default, "true or false", lambda value: isinstance(value, bool)))
 
-    def seconds(self, key: str, least: float, most: float, default: float) -> float:
-        expected = f"a number of seconds from {least:g} to {most:g}"
+    def seconds(self, key: str, minimum: float, maximum: float, default: float) -> float:
+        expected = f"a number of seconds from {minimum:g} to {maximum:g}"
         return float(
-            self._get(key, default, expected, lambda value: type(value) in (int, float) and least <= value <= most)
+            self._get(key, default, expected, lambda value: type(value) in (int, float) and minimum <= value <= maximum)
         )
 
     def one_of(self, key: str, choices: Sequence[str], default: str | None = None) -> str:

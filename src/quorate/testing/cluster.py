@@ -162,13 +162,13 @@ class Cluster:
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         return self._running().control.faults
 
-    def _end_rules(self) -> str:
-        """Remove the remaining rules of ``faults``. Return a message about those that never fired, or ""."""
+    def _end_rules(self) -> str | None:
+        """Remove the remaining rules of ``faults``. Return a message about those that never fired, or None."""
         if self._parts is None:
-            return ""
+            return None
         control = self._parts.control
         failures, control.unreported = control.unreported, []
-        return "; ".join(filter(None, [*failures, never_fired(control.remove_own_rules())]))
+        return "; ".join(filter(None, [*failures, never_fired(control.remove_own_rules())])) or None
 
     def logs(self) -> dict[str, Path]:
         """Return the path of each member's log, by member name."""

@@ -83,8 +83,8 @@ def crash_coordinator(
         raise AssertionError(f"the crash {moment} `{step}` never fired: {failure}")
 
 
-def _await_crash(reports: Connection, timeout: float) -> str:
-    """Return "" when the program crashes, or else the reason why it does not."""
+def _await_crash(reports: Connection, timeout: float) -> str | None:
+    """Return None when the program crashes, or else the reason why it does not."""
     steps: dict[str, None] = {}
     deadline = time.monotonic() + timeout
     ending = f"the program still ran at the timeout of {timeout:g} s"
@@ -92,7 +92,7 @@ def _await_crash(reports: Connection, timeout: float) -> str:
         while (left := deadline - time.monotonic()) > 0 and reports.poll(left):
             kind, text = reports.recv()
             if kind == "crash":
-                return ""
+                return None
             if kind == "end":
                 ending = f"the program {text}"
                 break

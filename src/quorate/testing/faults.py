@@ -37,7 +37,7 @@ class FaultRule:
         """The number of requests that have got the fault."""
         return next((int(row["fired"]) for row in self._control.request("rules") if row["id"] == self._id), self._fired)
 
-    def _end(self) -> str:
+    def _end(self) -> str | None:
         removed = self._control.remove_own_rules(self._id)
         self._fired += sum(row["fired"] for row in removed)
         return never_fired(removed)

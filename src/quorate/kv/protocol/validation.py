@@ -94,15 +94,15 @@ def check_keys(body: bytes) -> list[bytes]:
     return [_key(key) for key in commands.keys_of(body)]
 
 
-def _size(what: str, data: bytes, most: int, least: int = 0) -> None:
-    if not least <= len(data) <= most:
-        expected = f"{least} to {most}" if least else f"at most {most}"
+def _size(what: str, data: bytes, maximum: int, minimum: int = 0) -> None:
+    if not minimum <= len(data) <= maximum:
+        expected = f"{minimum} to {maximum}" if minimum else f"at most {maximum}"
         raise RemoteProtocolError(f"{what} of {len(data)} bytes, expected {expected}")
 
 
-def _count(what: str, count: int, most: int, least: int = 0) -> None:
-    if not least <= count <= most:
-        raise RemoteProtocolError(f"{count} {what}, expected {least} to {most}")
+def _count(what: str, count: int, maximum: int, minimum: int = 0) -> None:
+    if not minimum <= count <= maximum:
+        raise RemoteProtocolError(f"{count} {what}, expected {minimum} to {maximum}")
 
 
 def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) -> None:

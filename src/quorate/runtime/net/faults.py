@@ -47,7 +47,7 @@ _ENDING_TIMEOUT: Final = 5 * SECOND
 class Faults:
     """The fault state of this process. ``ports`` are the destination ports that it cannot reach."""
 
-    def __init__(self, environment: AsyncioEnvironment, line: socket.socket, first_state: bytes) -> None:
+    def __init__(self, environment: AsyncioEnvironment, channel: socket.socket, first_state: bytes) -> None:
         self.loop = loop = environment.loop
         self._environment = environment
         self.advanced_ms = -1
@@ -61,17 +61,17 @@ class Faults:
         """The delay in seconds for all incoming data, and for outgoing data to clients."""
         self.gates: dict[_Proxy, None] = {}
         self.rules = RequestRules(self._disconnect)
-        self._line = line
+        self._channel = channel
         self._unacknowledged = b""
-        line.setblocking(False)
-        loop.add_reader(line, self._receive)
+        channel.setblocking(False)
+        loop.add_reader(channel, self._receive)
         self._apply(first_state)
         self._receive()
 
     def _receive(self) -> None:
         while True:
             try:
-                with open(self._line.recv(_PATH_MAX), "rb") as file:
+                with open(self._channel.recv(_PATH_MAX), "rb") as file:
                     message = file.read()
             except (BlockingIOError, ConnectionResetError, FileNotFoundError):  # the last two after the parent's exit
                 return
@@ -98,7 +98,7 @@ class Faults:
         message, self._unacknowledged = self._unacknowledged, b""
         if message:
             with contextlib.suppress(OSError):  # the parent has exited, and this process will follow
-                self._line.send(message)
+                self._channel.send(message)
 
     def _advance(self, advanced_ms: int, elapsed_ms: int) -> None:
         environment = self._environment
@@ -422,9 +422,9 @@ class FaultyEnvironment(AsyncioEnvironment):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         descriptor, _, state = os.environ.pop(FAULTS).partition(" ")
-        line = socket.socket(fileno=int(descriptor))
-        line.set_inheritable(False)
-        self.faults = Faults(self, line, state.encode())
+        channel = socket.socket(fileno=int(descriptor))
+        channel.set_inheritable(False)
+        self.faults = Faults(self, channel, state.encode())
         self.request_rules = self.faults.rules
 
     def wall_ms(self) -> int:

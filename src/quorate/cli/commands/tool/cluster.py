@@ -45,10 +45,10 @@ async def _print_versions(client: KafkaClient) -> None:
             continue
         rows = []
         for api in sorted(VERSIONS.keys() & versions.keys()):
-            least, most = versions[api]
-            span = most if least == most else f"{least} to {most}"
+            minimum, maximum = versions[api]
+            span = maximum if minimum == maximum else f"{minimum} to {maximum}"
             title = Api(api).name.title().replace("_", "")
-            rows.append(f"\t{title}({api:d}): {span} [usable: {min(most, VERSIONS[Api(api)][1])}]")
+            rows.append(f"\t{title}({api:d}): {span} [usable: {min(maximum, VERSIONS[Api(api)][1])}]")
         write(f"{name} -> (", *(f"{row}," for row in rows[:-1]), *rows[-1:], ")")
 
 

@@ -73,7 +73,7 @@ async def _run(arguments: argparse.Namespace) -> None:
 def _table(widths: Mapping[str, int], rows: Sequence[Sequence[object]]) -> None:
     """Print a table with these minimum widths of its columns."""
     texts = [list(widths), *(["-" if cell is None else str(cell) for cell in row] for row in rows)]
-    sizes = [max(least, *map(len, column)) for least, *column in zip(widths.values(), *texts, strict=True)]
+    sizes = [max(minimum, *map(len, column)) for minimum, *column in zip(widths.values(), *texts, strict=True)]
     write("", *(" ".join(map(str.ljust, row, sizes)).rstrip() for row in texts))
 
 
