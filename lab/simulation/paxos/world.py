@@ -23,6 +23,7 @@ from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.result import InvariantError
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import Exchange
+from lab.simulation.paxos.digest import digest_of
 from lab.simulation.paxos.trace_format import paxos_formatters
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group, Limits
@@ -488,7 +489,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
                 service = self.service(sid, group)
                 if service is None or service.replica.applied != leader.replica.applied:
                     continue
-                if service.machine.digest() != leader.machine.digest():
+                if digest_of(service.machine) != digest_of(leader.machine):
                     self.report_violation(
                         f"state agreement: members {sid} and {self.leader(group)} differ in group {group}"
                     )

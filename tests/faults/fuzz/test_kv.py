@@ -19,6 +19,7 @@ from tests.support import soaking
 from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, prove
 from tests.support.processes import wait_until
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.consul.kv.json import SessionCache, items_body
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
@@ -231,7 +232,7 @@ def test_valid_commands_apply_deterministically_and_render() -> None:
                     restorer.feed(piece)
                 restorer.finish()
                 other = restorer.machine
-                assert other.digest() == one.digest(), seed
+                assert digest_of(other) == digest_of(one), seed
             items_body(one.store.range(b"", b"", one.store.revision, 0)[0], one.leases)
             SessionCache().sessions(one.leases.values(), one.leases)
     assert accepted >= {commands.CHANGE_ROWS, commands.STAGE, commands.RESTORE}

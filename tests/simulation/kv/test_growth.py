@@ -11,6 +11,7 @@ from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.kv.machines import commit, restored
 from tests.unit.kv.test_watches import Reader, put
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.consensus.paxos.group import Group
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.messages import Event
@@ -270,7 +271,7 @@ def test_snapshot_starts_without_listing_the_keys_and_is_assembled_in_steps() ->
     assert max(after - before for before, after in pairwise([*work, 24_000])) < 8000
     restorer.finish()
     assert list(copy.store.changes_after(0)) == list(machine.store.changes_after(0))
-    assert copy.digest() == machine.digest()
+    assert digest_of(copy) == digest_of(machine)
 
 
 def test_replaced_store_is_freed_in_steps_after_its_snapshot_is_written() -> None:

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kv.intents import commit, finish, prepare, put, restored
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.kv.protocol.commands import (
     ABSENT,
     DELETE,
@@ -117,4 +118,4 @@ def test_unblocked_commit_is_independent_of_pending_outcomes(steps: list[tuple])
         found = commit(machine, conditions, writes, reads)
         if found.status != LOCKED:
             assert [observed(commit(other, conditions, writes, reads)) for other in after] == [observed(found)] * 2
-        assert restored(machine).digest() == machine.digest()
+        assert digest_of(restored(machine)) == digest_of(machine)

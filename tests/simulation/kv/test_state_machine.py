@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kv.machines import KEYS, apply_one, commit, copy
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import (
@@ -154,8 +155,8 @@ def test_commits_and_historical_reads_match_model(
             shown = {item.key: (item.value, item.version, item.created, item.modified) for item in found_items}
             assert shown == model.states[revision], f"revision {revision}"
     other.apply(b"".join(batch))
-    assert other.digest() == machine.digest(), "batching must not change the state"
-    assert copy(machine).digest() == machine.digest(), "a snapshot round trip must not change the state"
+    assert digest_of(other) == digest_of(machine), "batching must not change the state"
+    assert digest_of(copy(machine)) == digest_of(machine), "a snapshot round trip must not change the state"
     assert list(copy(machine).store.changes_after(machine.store.compacted)) == list(
         machine.store.changes_after(machine.store.compacted)
     )

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from tests.support.virtual_servers import HTTP, VirtualServers
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.consul.endpoints.snapshot import archive
 from quorate.consul.rpc.member import AgentMember
 from quorate.consul.rpc.membership import Membership
@@ -72,7 +73,7 @@ def test_a_restore_survives_the_loss_of_the_leader_and_is_seen_at_once(servers: 
     servers.put("kv/b", "later")
     servers.advance(5)
     assert value(servers, "a") == b"saved"
-    assert len({store.service.machine.digest() for store in servers.stores.values()}) == 1
+    assert len({digest_of(store.service.machine) for store in servers.stores.values()}) == 1
 
 
 def test_a_restore_whose_member_dies_changes_nothing_and_is_forgotten(servers: VirtualServers) -> None:

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kv.intents import DECISION, MINUTE_MS, commit, do, finish, prepare, put, restored
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import (
@@ -98,21 +99,21 @@ def test_abort_leaves_only_its_outcome(machine: KvStateMachine) -> None:
 
 def test_outcomes_do_not_change(machine: KvStateMachine) -> None:
     finish(machine, T1, True)
-    committed = machine.digest()
+    committed = digest_of(machine)
     assert finish(machine, T1, False).numbers[0] == COMMITTED
-    assert machine.digest() == committed
+    assert digest_of(machine) == committed
     prepare(machine, T2, writes=[put(b"a")])
     finish(machine, T2, False)
-    aborted = machine.digest()
+    aborted = digest_of(machine)
     assert finish(machine, T2, True).numbers[0] == ABORTED
-    assert (machine.digest(), value(machine, b"a")) == (aborted, b"old")
+    assert (digest_of(machine), value(machine, b"a")) == (aborted, b"old")
 
 
 def test_commit_of_unprepared_transaction_is_undecided_and_has_no_effect() -> None:
     machine = KvStateMachine()
-    before = machine.digest()
+    before = digest_of(machine)
     assert finish(machine, T1, True).numbers == [UNDECIDED, 0]
-    assert machine.digest() == before
+    assert digest_of(machine) == before
 
 
 def test_abort_fences_later_prepare() -> None:
@@ -126,9 +127,9 @@ def test_abort_fences_later_prepare() -> None:
 
 def test_prepare_is_idempotent(machine: KvStateMachine) -> None:
     conditions = [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"s", 4, b"t")]
-    before = machine.digest()
+    before = digest_of(machine)
     assert prepare(machine, T1, conditions, [put(b"w")]).numbers == [PREPARED, 0]
-    assert machine.digest() == before
+    assert digest_of(machine) == before
     assert prepare(machine, T1, conditions, [put(b"w", b"another")]).status == OTHER_INTENT
     revision = finish(machine, T1, True).revision
     # The transaction's own write has invalidated its conditions. The retry must still succeed.
@@ -221,12 +222,12 @@ def test_command_on_locked_key_reports_locker_and_has_no_effect(machine: KvState
         if reads or any(write.kind not in (PUT, DELETE) or write.lease for write in writes):
             return  # Validation rejects these; see test_invalid_command_is_rejected.
         body = commands.prepare_body(T2, MINUTE_MS, body)
-    before = machine.digest()
+    before = digest_of(machine)
     found = do(machine, kind, body)
     assert found.status == LOCKED
     assert [(entry.id, entry.deadline_ms) for entry in found.lockers] == [(T1, MINUTE_MS)]
     assert found.lockers[0].transaction == "q.shop.1"
-    assert machine.digest() == before
+    assert digest_of(machine) == before
     finish(machine, T1, False)
     assert do(machine, kind, body).status != LOCKED
 
@@ -347,7 +348,7 @@ def test_validated_command_can_be_applied(command: bytes, at: int, data: bytes, 
     for _ in range(2):
         (result,) = machine.apply(changed)
         unpack_result(result)
-    assert restored(machine).digest() == machine.digest()
+    assert digest_of(restored(machine)) == digest_of(machine)
 
 
 # ---- limits
@@ -419,7 +420,7 @@ def test_snapshot_preserves_intents_outcomes_and_horizons(machine: KvStateMachin
     finish(machine, b"q.shop.3/kv", False)
     do(machine, TIDY, commands.tidy_body(b"q.old.", 7))
     other = restored(machine)
-    assert other.digest() == machine.digest()
+    assert digest_of(other) == digest_of(machine)
     for name in BLOCKED:
         conditions, writes, reads = BLOCKED[name]
         if not any(write.lease for write in writes):
@@ -429,7 +430,7 @@ def test_snapshot_preserves_intents_outcomes_and_horizons(machine: KvStateMachin
     for each in (machine, other):
         assert finish(each, T1, True).numbers[0] == COMMITTED
         assert finish(each, T2, False).numbers[0] == COMMITTED
-    assert other.digest() == machine.digest()
+    assert digest_of(other) == digest_of(machine)
 
 
 def test_digest_covers_intents_outcomes_and_horizons() -> None:
@@ -445,7 +446,7 @@ def test_digest_covers_intents_outcomes_and_horizons() -> None:
             finish(machine, T1, False, MINUTE_MS + 1)
         if 5 in steps:
             do(machine, TIDY, commands.tidy_body(b"q.", 7))
-        return machine.digest()
+        return digest_of(machine)
 
     variants = [(), (1,), (2,), (3,), (4,), (5,)]
     assert len({digest_after(*steps) for steps in variants}) == len(variants)

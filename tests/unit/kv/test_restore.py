@@ -3,6 +3,7 @@
 import pytest
 from tests.unit.kv.machines import apply_one, commit, copy
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, rows
 from quorate.kv.protocol.commands import ACQUIRE, PUT, RESERVED, STAGED_ITEM, Write
@@ -42,7 +43,7 @@ def test_restore_keeps_decisions_and_the_keys_and_locks_of_native_leases(machine
     assert sorted(machine.store.current) == [b"changed", b"deleted", b"leased", b"lock", RESERVED + b"1"]
     assert machine.store.current[b"changed"] == StoredItem(b"changed", b"saved", REVISION, 1, REVISION, 0, 7, 3)
     assert machine.store.current[b"lock"].holder == 5
-    assert copy(machine).digest() == machine.digest() == other.digest()
+    assert digest_of(copy(machine)) == digest_of(machine) == digest_of(other)
     with pytest.raises(RemoteProtocolError, match="reserved for decisions"):
         apply_one(machine, stage(RESERVED + b"1"))
 

@@ -3,6 +3,7 @@
 import pytest
 from tests.unit.kv.machines import apply_one, copy
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.results import Result
@@ -53,7 +54,7 @@ def test_deleting_a_name_ends_its_descendants_and_their_leases() -> None:
     for one in (machine, other):
         change(one, RowOperation(DELETE, b"on node"))
     assert (list(machine.tables.rows), machine.leases) == ([b"service/web a"], {})
-    assert machine.digest() == other.digest()
+    assert digest_of(machine) == digest_of(other)
 
 
 def test_a_table_that_loses_its_last_row_leaves_its_index_to_its_family() -> None:

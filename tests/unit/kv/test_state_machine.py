@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.kv.machines import KEYS, apply_one, commit, copy, restored
 
+from lab.simulation.paxos.digest import digest_of
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol import commands, items, validation
 from quorate.kv.protocol.commands import (
@@ -152,7 +153,7 @@ def test_snapshot_is_isolated_from_concurrent_writes() -> None:
     for number in range(3000):
         put(machine, b"k%04d" % (number % 1000), b"x" * 100)
     apply_one(machine, pack_command(commands.COMPACT, commands.numbers_body([2500])))
-    digest = machine.digest()
+    digest = digest_of(machine)
     pieces = []
     for number, piece in enumerate(snapshot(machine)):
         pieces.append(piece)
@@ -160,7 +161,7 @@ def test_snapshot_is_isolated_from_concurrent_writes() -> None:
         apply_one(machine, commit([], [Write(DELETE, b"k%04d" % (999 - number)), Write(PUT, b"new%d" % number, b"")]))
         apply_one(machine, pack_command(commands.COMPACT, commands.numbers_body([machine.store.revision])))
     assert len(pieces) > 3
-    assert restored(*pieces).digest() == digest
+    assert digest_of(restored(*pieces)) == digest
     assert len(list(machine.store.changes_after(machine.store.compacted))) == 0
 
 
@@ -182,9 +183,9 @@ def compacted_during_snapshot() -> tuple[KvStateMachine, KvStateMachine, Iterato
 
 def test_snapshot_in_progress_does_not_change_digest() -> None:
     plain, busy, pieces = compacted_during_snapshot()
-    assert busy.digest() == plain.digest()
+    assert digest_of(busy) == digest_of(plain)
     assert b"a" in restored(*pieces).store.current
-    assert busy.digest() == plain.digest()
+    assert digest_of(busy) == digest_of(plain)
 
 
 @pytest.mark.parametrize("revision", range(4))
@@ -254,7 +255,7 @@ def sequence(*commits: tuple[Sequence[Condition], Sequence[Write], Sequence[comm
 def test_sequence_is_atomic_and_sees_its_earlier_commits() -> None:
     machine = KvStateMachine()
     put(machine, b"a", b"1")
-    before = machine.digest()
+    before = digest_of(machine)
     failing = sequence(
         ([], [Write(PUT, b"b", b"1")], []),
         ([Condition(VALUE, b"b", 0, b"1")], [Write(DELETE, b"a")], []),
@@ -265,7 +266,7 @@ def test_sequence_is_atomic_and_sees_its_earlier_commits() -> None:
     result = apply_one(machine, failing)
     assert result.status == CONFLICT
     assert [(found.part, found.key) for found in result.conflicts] == [(2, b"a"), (3, b"b")]
-    assert machine.digest() == before
+    assert digest_of(machine) == before
     revision = machine.store.revision
     done = sequence(
         ([], [Write(PUT, b"b", b"1")], [(b"b", None)]),
@@ -341,13 +342,13 @@ def test_oversized_read_is_rejected_without_writing() -> None:
     value = bytes(1 << 20)
     for key in KEYS:
         machine.apply(pack_command(COMMIT, commands.commit_body([], [Write(PUT, key, value)])))
-    before = machine.digest()
+    before = digest_of(machine)
     many = commands.commit_body([], [Write(PUT, b"e", b"")], [(b"", b"")] * commands.PARTS_MAX)
     for kind, body in ((COMMIT, many), (SEQUENCE, commands.sequence_body([many]))):
         validation.check(pack_command(kind, body))
         (result,) = machine.apply(pack_command(kind, body))
         assert unpack_result(result).status == commands.TOO_LARGE
-        assert machine.digest() == before
+        assert digest_of(machine) == before
     some = commands.commit_body([], [Write(PUT, b"e", b"")], [(b"", b"")] * 2)
     (result,) = machine.apply(pack_command(COMMIT, some))
     assert [len(found) for found in unpack_result(result).items] == [len(KEYS) + 1] * 2

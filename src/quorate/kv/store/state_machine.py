@@ -6,7 +6,6 @@ session, and the end of a lock delay. The leader proposes them according to its 
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from hashlib import blake2b
 from typing import Final
 
 from quorate.kv.protocol import commands
@@ -675,34 +674,6 @@ class KvStateMachine:
         revision = self.lease_revision = self.store.revision
         self._revoke_deleted([name for parent in deleted for name in self.tables.delete(parent, revision)])
         return pack_done(self.store.revision, [0])
-
-    # ---- For tests and the simulation's checks
-
-    def digest(self) -> bytes:
-        """Return a hash that is equal for equal states, regardless of how they were reached."""
-        hashed = blake2b(digest_size=16)
-        store = self.store
-        hashed.update(repr((store.revision, store.compacted, self.next_id, self.lease_revision)).encode())
-        for key in sorted(store.keys(b"", b"")):
-            # A key without readable items is kept only for a snapshot in progress, and is not part of the state.
-            if readable := store.readable(key):
-                hashed.update(repr([item.fields() for item in readable]).encode())
-        for id_, session in sorted(self.sessions.items()):
-            hashed.update(repr((id_, session.ttl_ms, session.acked, sorted(session.replies.items()))).encode())
-        for id_, lease in sorted(self.leases.items()):
-            state = (id_, lease.ttl_ms, lease.behaviour, lease.lock_delay_ms, lease.meta, lease.created)
-            hashed.update(repr((state, sorted(lease.keys), sorted(lease.locks))).encode())
-        hashed.update(repr(sorted(self.delays.items())).encode())
-        for name, intent in sorted(self.locks.intents.items()):
-            hashed.update(repr((name, intent.deadline_ms, intent.body)).encode())
-        for name, outcome in sorted(self.outcomes.of.items()):
-            hashed.update(repr((name, outcome.kind, outcome.revision, outcome.until_ms)).encode())
-        hashed.update(repr(sorted(self.outcomes.tidied.items())).encode())
-        for name, row in sorted(self.tables.rows.items()):
-            hashed.update(repr((name, row[:-1], sorted(row.renewals.items()))).encode())
-        hashed.update(repr(sorted(self.tables.modified.items())).encode())
-        hashed.update(repr(sorted([(id_, staged.bodies) for id_, staged in self.staged.items()])).encode())
-        return hashed.digest()
 
 
 def _conflicting(part: int, key: bytes, item: StoredItem | None) -> KeyConflict:
