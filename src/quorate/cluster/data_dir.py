@@ -158,7 +158,7 @@ class DataFolder:
                 for number in range(counts[name]):
                     port = fixed[endpoint] + number
                     if port in pinned:
-                        reason = f"it is also given to {pinned[port][0]}/{pinned[port][1] + 1}"
+                        reason: str | None = f"it is also given to {pinned[port][0]}/{pinned[port][1] + 1}"
                     else:
                         reason = _unavailable_reason(port, self.options.bind)
                     if reason:
