@@ -4,7 +4,8 @@
 2. Synced segments are compared with the manifest, or trusted if the directory has none.
 3. From the first segment that is not synced or does not match, ``recovery`` reads every batch. It skips that segment's
    synced prefix if the files agree with the manifest.
-4. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
+4. The repairs that recovery has collected are written, and unused files are removed.
+5. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
 
 Leader epochs after the recovery point are taken only from the batches. Kafka keeps those of the checkpoint file, which
 may belong to lost batches.
@@ -81,84 +82,175 @@ def load(
     if any(name.endswith((CLEANED, SWAP, TEMPORARY)) for name in names):
         yield from _complete_interrupted_swaps(volume, folder, names)
         names = volume.disk.list(folder)
-    file_epochs = _read_epochs(volume, folder)
-    stored = _read_manifest(volume, folder)
-    manifest = stored or Manifest(
-        known.start_offset, known.recovery_point, known.cleaned, _UNBOUNDED, epochs=tuple(file_epochs or ())
-    )
-    bases = _bases(names, LOG)
-    start = yield from _start_offset(volume, folder, manifest, known, names, bases)
-    segments = [LogSegment(folder, base, settings.index_interval_bytes) for base in bases]
-    snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochCache([*manifest.epochs])
-    synced = _UNBOUNDED if known.clean else manifest.recovery_point
-    trusted, prefix = 0, manifest.synced_prefix
-    if stored is not None or file_epochs is not None:
-        trusted = yield from _open_synced(
-            volume, segments, stored, synced if known.clean or not prefix else prefix.base
-        )
-    manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
-    evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
-    written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _UNBOUNDED)
-    dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned)
-    recovery = LogRecovery(
-        volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
-    )
-    producers = None
-    if prefix is not None and not known.clean and bases[trusted : trusted + 1] == [prefix.base]:
-        producers = yield from _open_prefix(volume, segments, trusted, prefix)
-    resumable = producers is not None or (known.clean and trusted == len(segments))
-    prefix_batches = segments[min(trusted, len(segments) - 1)].batch_count if segments else 0
-    if trusted < len(segments):
-        yield from recovery.run(trusted, producers)
-    elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
-        recovery.producers = yield from restore_producers(
-            volume, segments, snapshots, segments[-1].end, recovery.damages
-        )
-    recovery_point = min(synced, segments[min(trusted, len(segments) - 1)].base_offset) if segments else start
-    if not segments or segments[-1].end < start:
-        recovery.drop(0)
-        recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in snapshots]
-        recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
-        recovery.producers, recovery_point = ProducerStateManager(), start
-        segments.append(LogSegment(folder, start, settings.index_interval_bytes))
-        snapshots.clear()
-    end = segments[-1].end
-    operations = recovery.operations + _remove_unused(folder, names, bases, segments, snapshots)
-    if operations:
-        yield volume.submit(*operations)
-    if settings.flush_messages == 1:
-        # The writes of a killed process are in the files, but may not be synced.
-        small = (f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}")
-        for path in (*(segment.path for segment in segments[trusted:]), *small, folder, ""):
-            yield volume.flush(path)
-    if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.schedule.producer_expiration:
-        recovery.producers.forgotten = True  # no snapshot has a producer that has been idle since then
-    start = max(start, segments[0].base_offset)
-    epochs.truncate_from_end(end)
-    epochs.truncate_from_start(start)
-    epochs.saved = epochs.entries() == (file_epochs or [])
-    bounded = manifest._replace(
-        written_from=min(manifest.written_from, end),
-        epochs_from=min(manifest.epochs_from, end),
-        cleaned_offset=min(manifest.cleaned_offset, segments[-1].base_offset),
-    )
-    state = LoadedLog(
-        segments,
-        snapshots,
-        epochs,
-        recovery.producers,
-        LogEvidence(bounded, written_epoch, epoch_start, end if gaps_end == _UNBOUNDED else gaps_end),
-        start_offset=start,
-        recovery_point=recovery_point,
-        high_watermark=max(start, min(known.high_watermark, end)),
-        modified=trusted < len(segments) or bool(operations) or stored is None or not epochs.saved,
-    )
+    loader = _LogLoader(volume, folder, names, settings, known)
+    yield from loader.find_segments()
+    yield from loader.open_synced_segments()
+    recovery = yield from loader.recover_unsynced_segments()
+    yield from loader.repair_files(recovery)
+    state = yield from loader.loaded_state(recovery)
     loaded = PartitionLog(volume, topic, partition, _read_topic_id(volume, folder), settings, state)
-    _report(loaded, manifest, known, recovery)
-    if prefix is not None and resumable and prefix.base == recovery_point and not loaded.damaged:
-        loaded.recovery_point.resume_after(prefix, prefix_batches)
-    yield from _finish_load(loaded, manifest, stored is None, names)
+    yield from loader.finish(loaded, recovery)
     return loaded
+
+
+class _LogLoader:
+    """The steps of ``load``, in their order, and the findings that each passes on to the later ones."""
+
+    def __init__(
+        self, volume: Volume, folder: str, names: list[str], settings: LogConfig, known: CheckpointedState
+    ) -> None:
+        self._volume = volume
+        self._folder = folder
+        self._names = names
+        self._settings = settings
+        self._known = known
+        self._file_epochs = _read_epochs(volume, folder)
+        self._stored = _read_manifest(volume, folder)
+        self._manifest = self._stored or Manifest(
+            known.start_offset, known.recovery_point, known.cleaned, _UNBOUNDED, epochs=tuple(self._file_epochs or ())
+        )
+        """The stored manifest, or else one with the values of Kafka's checkpoints."""
+        self._synced = _UNBOUNDED if known.clean else self._manifest.recovery_point
+        """The offset before which the log was durable."""
+        self._epochs = LeaderEpochCache([*self._manifest.epochs])
+        self._snapshots = _bases(names, SNAPSHOT)
+        self._bases = _bases(names, LOG)
+        self._segments: list[LogSegment] = []
+        self._start_offset = 0
+        self._recovery_point = 0
+        self._trusted = 0
+        """The number of segments at the log's start that were opened from their indexes, and need no recovery."""
+        self._prefix_batches: int | None = None
+        """The number of batches in the manifest's synced prefix, or None if that prefix was not confirmed."""
+        self._written_epoch, self._epoch_start, self._gaps_end = -1, 0, _UNBOUNDED
+        """The content of the file ``WRITTEN_EPOCH``. See ``LogEvidence``."""
+        self._repaired = False
+
+    def find_segments(self) -> Steps:
+        """Determine the log start offset and the segments, which are not opened yet."""
+        self._start_offset = yield from _start_offset(
+            self._volume, self._folder, self._manifest, self._known, self._names, self._bases
+        )
+        self._segments = [LogSegment(self._folder, base, self._settings.index_interval_bytes) for base in self._bases]
+
+    def open_synced_segments(self) -> Steps:
+        """Open the segments that were durable and still match the manifest."""
+        # If both files are missing, only the batches have the leader epochs, so recovery must read them all.
+        if self._stored is not None or self._file_epochs is not None:
+            prefix = self._manifest.synced_prefix
+            end = self._synced if self._known.clean or prefix is None else prefix.base
+            self._trusted = yield from _open_synced(self._volume, self._segments, self._stored, end)
+        self._manifest = _with_gaps_checked(self._volume, self._manifest, self._known, self._segments[self._trusted :])
+
+    def recover_unsynced_segments(self) -> Generator[Step, Any, LogRecovery]:
+        """Read the other segments batch by batch. The result has the producer state, the damage and the repairs."""
+        segments, snapshots = self._segments, self._snapshots
+        recovery = self._new_recovery()
+        producers = yield from self._skip_synced_prefix()
+        if self._trusted < len(segments):
+            yield from recovery.run(self._trusted, producers)
+        elif segments and (snapshots or self._stored):  # Kafka writes no snapshot for a log without producers
+            recovery.producers = yield from restore_producers(
+                self._volume, segments, snapshots, segments[-1].end, recovery.damages
+            )
+        if segments and segments[-1].end >= self._start_offset:
+            self._recovery_point = min(self._synced, self._first_unsynced().base_offset)
+        else:
+            self._begin_empty_log(recovery)
+        return recovery
+
+    def _new_recovery(self) -> LogRecovery:
+        if WRITTEN_EPOCH in self._names:
+            evidence = unpack_evidence(self._volume.disk.read(f"{self._folder}/{WRITTEN_EPOCH}"))
+            if evidence is not None:
+                self._written_epoch, self._epoch_start, self._gaps_end = evidence
+        manifest = self._manifest
+        return LogRecovery(
+            self._volume,
+            self._segments,
+            self._snapshots,
+            self._epochs,
+            self._synced,
+            written_from=manifest.written_from,
+            dense_from=max(self._gaps_end, manifest.written_from, manifest.cleaned_offset, self._known.cleaned),
+            epochs_from=manifest.epochs_from,
+        )
+
+    def _skip_synced_prefix(self) -> Generator[Step, Any, ProducerStateManager | None]:
+        """Try to open the first unsynced segment up to the recovery point. Return the producer state there."""
+        prefix, segments, trusted = self._manifest.synced_prefix, self._segments, self._trusted
+        if prefix is None:
+            return None
+        producers = None
+        if not self._known.clean and trusted < len(segments) and segments[trusted].base_offset == prefix.base:
+            producers = yield from _open_prefix(self._volume, segments, trusted, prefix)
+        if producers is not None or (self._known.clean and trusted == len(segments)):
+            self._prefix_batches = self._first_unsynced().batch_count if segments else 0
+        return producers
+
+    def _first_unsynced(self) -> LogSegment:
+        """Return the first segment that is not trusted, or the last segment if all are."""
+        return self._segments[min(self._trusted, len(self._segments) - 1)]
+
+    def _begin_empty_log(self, recovery: LogRecovery) -> None:
+        """Replace all segments by an empty one at the log start offset, which none of them reaches."""
+        folder, start = self._folder, self._start_offset
+        recovery.drop(0)
+        recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in self._snapshots]
+        recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
+        recovery.producers = ProducerStateManager()
+        self._segments.append(LogSegment(folder, start, self._settings.index_interval_bytes))
+        self._snapshots.clear()
+        self._recovery_point = start
+
+    def repair_files(self, recovery: LogRecovery) -> Steps:
+        """Write the repairs of recovery and remove unused files. With ``flush.messages=1``, also sync the log."""
+        folder = self._folder
+        unused = _remove_unused(folder, self._names, self._bases, self._segments, self._snapshots)
+        if recovery.operations or unused:
+            self._repaired = True
+            yield self._volume.submit(*recovery.operations, *unused)
+        if self._settings.flush_messages == 1:
+            # The writes of a killed process are in the files, but may not be synced.
+            unsynced = [segment.path for segment in self._segments[self._trusted :]]
+            for path in (*unsynced, f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}", folder, ""):
+                yield self._volume.flush(path)
+
+    def loaded_state(self, recovery: LogRecovery) -> Generator[Step, Any, LoadedLog]:
+        """Return the log's state, with all offsets from other files limited to the range that the segments cover."""
+        volume, segments, epochs, manifest = self._volume, self._segments, self._epochs, self._manifest
+        oldest_time = yield from first_time(volume, segments[0])
+        if 0 <= oldest_time < volume.env.wall_ms() - volume.schedule.producer_expiration:
+            recovery.producers.forgotten = True  # no snapshot has a producer that has been idle since then
+        start, end = max(self._start_offset, segments[0].base_offset), segments[-1].end
+        epochs.truncate_from_end(end)
+        epochs.truncate_from_start(start)
+        epochs.saved = epochs.entries() == (self._file_epochs or [])
+        bounded = manifest._replace(
+            written_from=min(manifest.written_from, end),
+            epochs_from=min(manifest.epochs_from, end),
+            cleaned_offset=min(manifest.cleaned_offset, segments[-1].base_offset),
+        )
+        gaps_end = end if self._gaps_end == _UNBOUNDED else self._gaps_end
+        return LoadedLog(
+            segments,
+            self._snapshots,
+            epochs,
+            recovery.producers,
+            LogEvidence(bounded, self._written_epoch, self._epoch_start, gaps_end),
+            start_offset=start,
+            recovery_point=self._recovery_point,
+            high_watermark=max(start, min(self._known.high_watermark, end)),
+            modified=self._trusted < len(segments) or self._repaired or self._stored is None or not epochs.saved,
+        )
+
+    def finish(self, loaded: PartitionLog, recovery: LogRecovery) -> Steps:
+        """Report damage and losses to the log, keep its synced prefix if that is intact, and save the findings."""
+        _report(loaded, self._manifest, self._known, recovery)
+        prefix, batches = self._manifest.synced_prefix, self._prefix_batches
+        if prefix is not None and batches is not None and prefix.base == self._recovery_point and not loaded.damaged:
+            loaded.recovery_point.resume_after(prefix, batches)
+        yield from _save_findings(loaded, self._manifest, self._stored is None, self._names)
 
 
 def _bases(names: list[str], suffix: str) -> list[int]:
@@ -238,8 +330,8 @@ def _open_synced(
 
 def _open_segment(
     volume: Volume, segment: LogSegment, following: int, summary: SegmentSummary | None
-) -> Generator[Step, Any, str]:
-    """Initialize ``segment`` without reading all of it. Return why it cannot be trusted, or an empty string."""
+) -> Generator[Step, Any, str | None]:
+    """Initialize ``segment`` without reading all of it. Return why it cannot be trusted, or None."""
     folder, base = segment.folder, segment.base_offset
     segment.size = size = volume.disk.size(segment.path)
     if not all(volume.disk.exists(path_of(folder, base, suffix)) for suffix in (INDEX, TIME_INDEX)):
@@ -273,7 +365,7 @@ def _open_segment(
         newest, relative = yield from _last_time_entry(volume, segment, times)
         segment.recent_from = following
         segment.restore(entries, 0, times, newest, base + relative)
-    return ""
+    return None
 
 
 def _last_time_entry(volume: Volume, segment: LogSegment, times: int) -> Generator[Step, Any, tuple[int, int]]:
@@ -387,7 +479,7 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
         loaded.report_incomplete("records may be missing from its end", expected)
 
 
-def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
+def _save_findings(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
     """Save the findings of this start in the manifest. Only then remove the files of deleted segments."""
     volume = loaded.volume
     if loaded.recovery_point.offset < loaded.segments.active.base_offset:
