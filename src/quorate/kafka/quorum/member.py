@@ -1,12 +1,19 @@
 """A node that is a controller: a member of the Paxos group that replicates the metadata.
 
+``ControllerMember`` has no rules of the protocol. It builds these parts, and passes events between them:
+
+* ``Host`` runs Paxos, and ``QuorumController`` is its state machine, which has the metadata image.
+* ``InitialState`` finds the metadata that a new quorum begins with, and ``ImportCheck`` compares it with this node's
+  copy of Apache Kafka's metadata.
+* ``ControllerApis`` serves the requests of brokers and tools, and ``QuorumApis`` those about the voters.
+* ``ControllerChannel`` sends this node's requests to the active controller, among them those of ``AutoJoiner``.
+
 The first controller listener serves both the other members and Kafka requests. The first bytes of a connection show
 which kind it is.
 """
 
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
@@ -14,7 +21,7 @@ from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import REJOINED, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.state_machine import LogReplica
+from quorate.consensus.state_machine import LogReplica, ServiceFactory
 from quorate.errors import UsageError
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.result_builder import SWEEP_MAX
@@ -40,6 +47,16 @@ _SEGMENT_BYTES = 8 << 20
 _PREALLOCATE = 1 << 20
 _SNAPSHOT_BYTES = 8 << 20
 _SNAPSHOT_ENTRIES = 50_000
+_AUTO_JOIN = "controller.quorum.auto.join.enable"
+
+
+class _KraftFiles(NamedTuple):
+    """The findings in the files that Apache Kafka or its format tool has left in the metadata directory."""
+
+    quorum_epoch: int
+    """The epoch in ``quorum-state``, or 0."""
+    copy: kraft_import.KraftMetadata | None
+    """This node's copy of the metadata. It is None if there is none, or if it is no longer needed."""
 
 
 class ControllerMember:
@@ -77,56 +94,43 @@ class ControllerMember:
             UsageError: The configuration is incomplete or inconsistent.
         """
         self._config = config
+        self._failed = failed
+        self._on_role_change = role_changed
         self._controller_settings = ControllerSettings(
             cluster_id, config.get, config.scram_users, config.ignores_case, sweep_max
         )
-        self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or BROKER_SILENCE_MAX
+        session_timeout_ms: int = config.changed("broker.session.timeout.ms") or 0
+        self._silence_max = session_timeout_ms * MILLISECOND or BROKER_SILENCE_MAX
         """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""
-        self._on_role_change = role_changed
-        self._services: list[QuorumController] = []
-        self._lost: dict[int, int] = {}
-        """The other controllers whose connection has closed, each with the time in nanoseconds."""
+
+        # The files show the initial voters, and whether the cluster has run before.
         folder = f"{config.metadata_dir}/{FOLDER}"
-        # Two disks, so that snapshots do not delay the log.
-        journal, snapshots = disks(folder), disks(folder)
-        own = None
-        kraft = disks(f"{config.metadata_dir}/{kraft_import.FOLDER}")
-        quorum_epoch = kraft_import.quorum_epoch(kraft)
-        if not is_imported(journal, quorum_epoch) or config.node_id not in config.voters:
-            own = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
-            if own is not None and own.voters and not config.values.get("controller.quorum.voters"):
-                # After a rejoin, a controller that was formatted with --standalone must not begin another cluster.
-                standalone = not own.end and list(own.voters) == [config.node_id]
-                if not (standalone and journal.exists(REJOINED)):
-                    config.voters = own.voters
-        joins = config.node_id not in config.voters
-        if joins and not journal.list("") and not config.get("controller.quorum.auto.join.enable"):
-            raise UsageError(
-                f"{config.file}: the node ids of the controllers are not known: set controller.quorum.voters, or "
-                f"format {config.metadata_dir} with Kafka's tool;"
-                " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
-            )
-        epoch = max(quorum_epoch, 0 if own is None else own.epoch, int(has_partitions))
-        self._initial_state = InitialState(env, config.node_id, config.voters, own, epoch, self._is_connected)
-        self._guard = AuthenticatingEnvironment(env, config) if restricts_access(config) else None
-        self._host = _Host(
-            self._guard or env,
+        journal, snapshots = disks(folder), disks(folder)  # Two disks, so that snapshots do not delay the log.
+        kraft = _read_kraft_files(disks, config, cluster_id, journal)
+        config.voters = _initial_voters(config, kraft.copy, journal)
+        _check_can_find_quorum(config, journal)
+        epoch = max(kraft.quorum_epoch, 0 if kraft.copy is None else kraft.copy.epoch, int(has_partitions))
+        self._initial_state = InitialState(env, config.node_id, config.voters, kraft.copy, epoch, self._is_connected)
+
+        # Recover the log. The host calls ``_create_controller``, and restores the newest snapshot into the result.
+        self.service: QuorumController
+        self._authentication = AuthenticatingEnvironment(env, config) if restricts_access(config) else None
+        self._host = _ControllerHost(
+            self._authentication or env,
             journal,
             snapshots,
             _host_settings(config, cluster_id),
-            self._service,
+            self._create_controller,
             failed,
-            link_up=self._link_up,
-            link_lost=self._link_lost,
+            self._voter_disconnected,
         )
-        (self.service,) = self._services
-        self.service.fetch_apis.kraft_snapshot = (*self._initial_state.log_end, self._initial_state.data)
-        self.service.fetch_apis.kraft_epoch = epoch
-        if own is not None:
-            # It has its own disk, because a failure to write its file must not stop the node.
-            stop = partial(self._conflict, failed)
-            self.listen(ImportCheck(own, quorum_epoch, config.metadata_dir, disks(folder), stop))
         self.image = self.service.image
+        if kraft.copy is not None:
+            # It has its own disk, because a failure to write its file must not stop the node.
+            check = ImportCheck(kraft.copy, kraft.quorum_epoch, config.metadata_dir, disks(folder), self._import_failed)
+            self.listen(check)
+
+        # Connect the controller to the requests that this node receives and sends.
         self.quorum = QuorumApis(
             self._host, self.image, config.controller_listeners[0].name, self.service.broker_progress
         )
@@ -139,62 +143,46 @@ class ControllerMember:
             self.service,
             lambda _, then: self.service.catch_up(then),
         )
-        self.port = ControllerApis(env, config, self.service, self.controllers)
+        self._apis = ControllerApis(env, config, self.service, self.controllers)
+        self._host.links.fallback = self._apis.accept
         self._joiner = AutoJoiner(
-            env, self.controllers, _add_voter_request(config, cluster_id, directory), self._is_member
+            env, self.controllers, _add_voter_request(config, cluster_id, directory), self._is_voter
         )
-        self._host.links.fallback = self.port.accept
-        if self._guard is not None:
-            self._guard.watch(self.image)
-            self.listen(self._guard.authorizer)
+        if self._authentication is not None:
+            self._authentication.watch(self.image)
+            self.listen(self._authentication.authorizer)
 
-    def _service(self, env: Environment, replica: LogReplica) -> QuorumController:
-        service = QuorumController(
+    def _create_controller(self, env: Environment, replica: LogReplica) -> QuorumController:
+        self.service = QuorumController(
             env,
             replica,
             self._controller_settings,
-            self._missing,
+            self._grace_period,
             self.voters,
             self._initial_state.find,
             self._role_changed,
         )
-        self._services.append(service)
-        return service
+        # The other controllers fetch these when they search for the initial state.
+        self.service.fetch_apis.kraft_snapshot = (*self._initial_state.log_end, self._initial_state.data)
+        self.service.fetch_apis.kraft_epoch = self._initial_state.epoch
+        return self.service
 
-    def _conflict(self, failed: Callable[[str], None], reason: str) -> None:
-        """Stop before the broker sees the other history, for which it would set its partitions aside."""
-        self.service.listeners.clear()
-        failed(reason)
+    # ---- the interface to the node
 
-    def voters(self) -> dict[int, tuple[str, int]]:
-        """Return the controllers' addresses by node id."""
-        return addresses(self._host) or self._config.voters
+    def start(self) -> None:
+        self._host.start()
+        if self._config.get(_AUTO_JOIN):
+            self._joiner.start()
 
-    def _is_connected(self, node: int) -> bool:
-        return node == self._config.node_id or self._host.linked(sid_of(node))
-
-    def _missing(self, broker: int) -> int | None:
-        """Return the grace period of a broker on a disconnected voter. See ``missing`` of ``QuorumController``."""
-        if broker not in self.voters() or self._is_connected(broker):
-            return None
-        return self._silence if self._host.links.timed_out(sid_of(broker)) else 0
-
-    def suspects(self, broker: int) -> bool:
-        """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
-        lost_at = self._lost.get(broker)
-        return lost_at is not None and self._host.env.now() - lost_at < SUSPICION_TIME
-
-    def _link_up(self, sid: int) -> None:
-        self._lost.pop(node_of(sid), None)
-
-    def _link_lost(self, sid: int) -> None:
-        self._lost[node_of(sid)] = self._host.env.now()
-        self.service.dropped(node_of(sid), self._silence)
-
-    def _role_changed(self) -> None:
-        self.controllers.update_voters(addresses(self._host))
-        self.controllers.send_pending()
-        self._on_role_change()
+    def stop(self) -> None:
+        self._joiner.stop()
+        self._initial_state.stop()
+        self.controllers.stop()
+        self._apis.close()
+        if self._authentication is not None:
+            self._authentication.close()
+        self._host.stop()
+        self.service.stop()
 
     @property
     def leader(self) -> int:
@@ -207,49 +195,110 @@ class ControllerMember:
     def listen(self, listener: MetadataListener) -> None:
         self.service.listen(listener)
 
+    def voters(self) -> dict[int, tuple[str, int]]:
+        """Return the controllers' addresses by node id."""
+        return addresses(self._host) or self._config.voters
+
+    def suspects(self, broker: int) -> bool:
+        """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
+        closed_at = self._host.closed_at.get(broker)
+        return closed_at is not None and self._host.env.now() - closed_at < SUSPICION_TIME
+
     def configure_connections(self, get: Callable[[str], Any]) -> None:
         """Apply new connection limits to the controller listener. See ``ConnectionQuotas.configure``."""
-        self.port.quotas.configure(get)
-        if self._guard is not None:
-            self._guard.quotas.configure(get)
+        self._apis.quotas.configure(get)
+        if self._authentication is not None:
+            self._authentication.quotas.configure(get)
 
-    def start(self) -> None:
-        self._host.start()
-        if self._config.get("controller.quorum.auto.join.enable"):
-            self._joiner.start()
+    # ---- callbacks of the parts
 
-    def _is_member(self) -> bool:
+    def _is_voter(self) -> bool:
         return self._config.node_id in addresses(self._host)
 
-    def stop(self) -> None:
-        self._joiner.stop()
-        self._initial_state.stop()
-        self.controllers.stop()
-        self.port.close()
-        if self._guard is not None:
-            self._guard.close()
-        self._host.stop()
-        self.service.stop()
+    def _is_connected(self, node: int) -> bool:
+        return node == self._config.node_id or self._host.linked(sid_of(node))
+
+    def _grace_period(self, broker: int) -> int | None:
+        """Return the grace period of a broker on a disconnected voter. See ``missing`` of ``QuorumController``."""
+        if broker not in self.voters() or self._is_connected(broker):
+            return None
+        return self._silence_max if self._host.links.timed_out(sid_of(broker)) else 0
+
+    def _voter_disconnected(self, node: int) -> None:
+        self.service.dropped(node, self._silence_max)
+
+    def _role_changed(self) -> None:
+        self.controllers.update_voters(addresses(self._host))
+        self.controllers.send_pending()
+        self._on_role_change()
+
+    def _import_failed(self, reason: str) -> None:
+        """Stop before the broker sees the other history, for which it would set its partitions aside."""
+        self.service.listeners.clear()
+        self._failed(reason)
 
 
-class _Host(Host):
-    """A Paxos host that also reports when the link to a member opens or closes."""
+class _ControllerHost(Host):
+    """A Paxos host that also tracks closed links. It calls ``disconnected`` with the node id when one closes."""
 
-    def __init__(self, *arguments: object, link_up: Callable[[int], None], link_lost: Callable[[int], None]) -> None:
-        super().__init__(*arguments)  # type: ignore[arg-type]
-        self._link_up = link_up
-        self._link_lost = link_lost
+    def __init__(
+        self,
+        env: Environment,
+        journal_disk: Disk,
+        snapshot_disk: Disk,
+        settings: HostSettings,
+        factory: ServiceFactory,
+        failed: Callable[[str], None],
+        disconnected: Callable[[int], None],
+    ) -> None:
+        super().__init__(env, journal_disk, snapshot_disk, settings, factory, failed)
+        self._disconnected = disconnected
+        self.closed_at: dict[int, int] = {}
+        """The node ids of the controllers whose link has closed, each with the time in nanoseconds."""
 
     def name_of(self, sid: int) -> str:
         return f"controller {node_of(sid)}"
 
     def link_up(self, sid: int) -> None:
         super().link_up(sid)
-        self._link_up(sid)
+        self.closed_at.pop(node_of(sid), None)
 
     def link_down(self, sid: int) -> None:
         super().link_down(sid)
-        self._link_lost(sid)
+        self.closed_at[node_of(sid)] = self.env.now()
+        self._disconnected(node_of(sid))
+
+
+def _read_kraft_files(
+    disks: Callable[[str], Disk], config: "ServerConfig", cluster_id: str, journal: Disk
+) -> _KraftFiles:
+    """Read Apache Kafka's files. After the import, its metadata is read only to find voters that are not configured."""
+    disk = disks(f"{config.metadata_dir}/{kraft_import.FOLDER}")
+    quorum_epoch = kraft_import.quorum_epoch(disk)
+    if is_imported(journal, quorum_epoch) and config.node_id in config.voters:
+        return _KraftFiles(quorum_epoch, None)
+    return _KraftFiles(quorum_epoch, kraft_import.read(disk, cluster_id, disks(config.metadata_dir)))
+
+
+def _initial_voters(
+    config: "ServerConfig", copy: kraft_import.KraftMetadata | None, journal: Disk
+) -> dict[int, tuple[str, int]]:
+    """Return the voters of a dynamic quorum from Apache Kafka's metadata (KIP-853), or else the configured ones."""
+    if copy is None or not copy.voters or config.values.get("controller.quorum.voters"):
+        return config.voters
+    # After a rejoin, a controller that was formatted with --standalone must not begin another cluster.
+    standalone = not copy.end and list(copy.voters) == [config.node_id]
+    return config.voters if standalone and journal.exists(REJOINED) else copy.voters
+
+
+def _check_can_find_quorum(config: "ServerConfig", journal: Disk) -> None:
+    """Raise UsageError unless this node is an initial voter, has run before, or may join a running cluster."""
+    if config.node_id not in config.voters and not journal.list("") and not config.get(_AUTO_JOIN):
+        raise UsageError(
+            f"{config.file}: the node ids of the controllers are not known: set controller.quorum.voters, or "
+            f"format {config.metadata_dir} with Kafka's tool;"
+            f" a node that is to join a running cluster has {_AUTO_JOIN}=true"
+        )
 
 
 def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
