@@ -98,9 +98,9 @@ def supported() -> set[str]:
     }
 
 
-def without_effect() -> dict[str, list[str]]:
-    """Return the settings that are neither supported nor refused, by reason. An unknown reason is an empty string."""
-    found = defaultdict[str, list[str]](list)
+def without_effect() -> dict[str | None, list[str]]:
+    """Return the settings that are neither supported nor refused, by reason. An unknown reason is None."""
+    found = defaultdict[str | None, list[str]](list)
     for name in sorted({*definitions.broker(), *definitions.topic(), *group()} - supported() - _REFUSED.keys()):
         found[why_no_effect(name)].append(name)
     return found

@@ -35,13 +35,13 @@ Disks = Callable[[str], LogDisk]
 class StorageDirectory(NamedTuple):
     """A log or metadata directory.
 
-    ``identity`` is new if it has no ``meta.properties``. ``failure`` says why it is unusable, and is otherwise empty.
+    ``identity`` is new if it has no ``meta.properties``. ``failure`` says why it is unusable, and is otherwise None.
     """
 
     path: str
     disk: LogDisk
     identity: MetaProperties
-    failure: str
+    failure: str | None
 
 
 class StorageDirectories:
@@ -94,7 +94,7 @@ class StorageDirectories:
         if config.controller and (from_zookeeper or list(config.voters) == [config.node_id]):
             self._require_metadata(disks)
         folders = {
-            path: StorageDirectory(path, disk, self._identity(path), failures.get(path, ""))
+            path: StorageDirectory(path, disk, self._identity(path), failures.get(path))
             for path, disk in opened.items()
         }
         self.logs = [folders[path] for path in config.log_dirs]

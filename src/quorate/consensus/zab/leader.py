@@ -92,8 +92,8 @@ class Leader:
         self.epoch = -1
         """The proposed epoch, or -1 until a quorum has sent its accepted epochs."""
         self.established = False
-        self.failed = ""
-        """The reason why this member must step down, or empty."""
+        self.failed: str | None = None
+        """The reason why this member must step down, or None."""
         self.retired = False
         """True once a reconfig has ended this leadership. The links stay open until the learners have read that."""
         self.successor = -1

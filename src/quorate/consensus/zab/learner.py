@@ -65,8 +65,8 @@ class Learner:
         self.link = 0
         """The link to the leader, or 0."""
         self.phase = LearnerPhase.CONNECTING
-        self.failed = ""
-        """The reason why this member must start a new election, or empty."""
+        self.failed: str | None = None
+        """The reason why this member must start a new election, or None."""
         self.successor = -1
         """The sid of the leader to follow without an election once ``failed`` is set, or -1."""
         self.epoch = -1

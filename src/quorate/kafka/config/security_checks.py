@@ -95,8 +95,8 @@ def _require_built_in(security: SecurityConfig, listener: str, name: str, built_
         raise security.error(listener, name, message)
 
 
-def _why_ignored(security: SecurityConfig, setting: Setting, protocols: Mapping[str, str]) -> str:
-    """Return why a supported setting has less effect than it seems to have, or an empty string."""
+def _why_ignored(security: SecurityConfig, setting: Setting, protocols: Mapping[str, str]) -> str | None:
+    """Return why a supported setting has less effect than it seems to have, or None."""
     _, mechanism, name = split_key(setting.key)
     if name == "ssl.enabled.protocols":
         old = [part.strip() for part in setting.value.split(",") if part.strip() in tls.OLD_PROTOCOLS]
@@ -110,4 +110,4 @@ def _why_ignored(security: SecurityConfig, setting: Setting, protocols: Mapping[
         for each in protocols:
             if security.jaas_section(each) is not None:
                 return f"the JAAS file takes precedence, unless this is listener.name.LISTENER.MECHANISM.{name}"
-    return ""
+    return None

@@ -229,9 +229,9 @@ def has_effect(key: ConfigKey) -> bool:
     return key.name == "internal.segment.bytes" or any(name in SUPPORTED_SETTINGS for name, _ in key.synonyms)
 
 
-def why_no_effect(name: str) -> str:
-    """Return the reason why a setting that is not supported has no effect, or an empty string if none is known."""
-    return next((why for why, patterns in NO_EFFECT.items() if any(fnmatchcase(name, each) for each in patterns)), "")
+def why_no_effect(name: str) -> str | None:
+    """Return the reason why a setting that is not supported has no effect, or None if none is known."""
+    return next((why for why, patterns in NO_EFFECT.items() if any(fnmatchcase(name, each) for each in patterns)), None)
 
 
 def no_effect(name: str) -> str:

@@ -39,7 +39,7 @@ def create(builder: ResultBuilder, request: Message) -> Message:
 
 def _check(acl: Acl) -> None:
     """Raise KafkaError if the ACL is invalid."""
-    reason = ""
+    reason = None
     if acl.type == CLUSTER and acl.name != CLUSTER_NAME:
         reason = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
     elif not acl.name:

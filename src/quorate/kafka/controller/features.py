@@ -27,7 +27,7 @@ def update_features(builder: ResultBuilder, request: Message) -> Message:
 
 
 def _update_feature(builder: ResultBuilder, name: str, level: int, kind: int) -> None:
-    reason = ""
+    reason = None
     current = builder.image.features.get(name, 0)
     min_level, max_level = SUPPORTED.get(name, (0, 0))
     if kind not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):

@@ -212,7 +212,7 @@ def check_assignment(builder: ResultBuilder, replicas: list[int], factor: int | 
     Raises:
         KafkaError: INVALID_REPLICA_ASSIGNMENT.
     """
-    reason = ""
+    reason = None
     if not replicas:
         reason = "an empty replica list."
     last = None

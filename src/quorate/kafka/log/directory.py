@@ -355,11 +355,11 @@ class LogDirectory:
             self._outdated, self._packed_topic_ids = True, None
             self._coalesce(self._delete)
 
-    def _retire(self, partition: PartitionLog, ending: str) -> str:
-        """Remove the log, and return its directory's new name, or an empty string if this log directory lacks it."""
+    def _retire(self, partition: PartitionLog, ending: str) -> str | None:
+        """Remove the log, and return its directory's new name, or None if this log directory lacks it."""
         key = (partition.topic, partition.partition)
         if self.logs.get(key) is not partition:
-            return ""
+            return None
         self.sync_position()
         del self.logs[key]
         self._packed_topic_ids = None

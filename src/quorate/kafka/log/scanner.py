@@ -163,7 +163,7 @@ class SegmentScanner:
         self.data = yield from self._read(self.position, length)
         self.at = 0
 
-    def _header_problem(self, data: bytes, at: int, position: int) -> str:
+    def _header_problem(self, data: bytes, at: int, position: int) -> str | None:
         offset, length, _, magic, _, _, delta = PREFIX.unpack_from(data, at)
         size, left = length + LENGTH_END, self.end - position
         if magic != 2:
@@ -173,7 +173,7 @@ class SegmentScanner:
         if not self.next_offset <= offset <= offset + delta < self.limit:
             expected = f"{self.next_offset} to {self.limit - 1}"
             return f"the batch has offsets {offset} to {offset + delta}, expected {expected}"
-        return ""
+        return None
 
     def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
         """Return whether the batch's CRC is correct.

@@ -243,7 +243,7 @@ class ClientBatch:
                         yield True
                 if at != end:
                     raise KafkaError(ErrorCode.INVALID_RECORD)
-                text = ""
+                text: str | None = None
                 if not settings.log_append_time:
                     time += base_time
                     newest = max(newest, time)

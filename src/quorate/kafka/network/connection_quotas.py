@@ -52,8 +52,8 @@ class ConnectionQuotas:
         """Whether there are more connections than ``max.connections``."""
         return bool(self.by_listener.total() > self._get("max.connections"))
 
-    def add(self, listener: str, address: str) -> str:
-        """Count a new connection and return an empty string, or return the limit that forbids it."""
+    def add(self, listener: str, address: str) -> str | None:
+        """Count a new connection and return None, or return the limit that forbids it."""
         total = self._get("max.connections")
         if listener != self.protected and self.by_listener.total() >= total:
             return f"max.connections is {total}"
@@ -69,7 +69,7 @@ class ConnectionQuotas:
             return f"{name} is {limit}"
         self.by_listener[listener] += 1
         self._by_ip[address] += 1
-        return ""
+        return None
 
     def remove(self, listener: str, address: str) -> None:
         """Stop counting a connection that ``add`` has accepted."""

@@ -123,7 +123,7 @@ class SaslClientAuthenticator:
         self._handler = handler
         self._login = login
         self._client = client
-        self._failure = ""
+        self._failure: str | None = None
         self._authentication: Authentication
         self._timeout = max(timeout, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)

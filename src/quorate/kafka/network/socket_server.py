@@ -119,7 +119,7 @@ class ClientConnection:
         self.last_active_at = self._server.env.now()
         principal = self._principals.principal(connection.certificate)
         if principal is None:
-            reason = "its certificate matches none of ssl.principal.mapping.rules"
+            reason: str | None = "its certificate matches none of ssl.principal.mapping.rules"
         else:
             self.principal = principal
             reason = self._server.admit(self)
@@ -443,8 +443,8 @@ class SocketServer:
         """Return the number of open connections for each listener that has ever had one."""
         return dict(self.quotas.by_listener)
 
-    def admit(self, client: ClientConnection) -> str:
-        """Register a new connection. Return the reason if it is rejected, or an empty string."""
+    def admit(self, client: ClientConnection) -> str | None:
+        """Register a new connection. Return the reason if it is rejected, or None."""
         reason = self.quotas.add(client.listener, client.host)
         if reason:
             return reason
@@ -452,7 +452,7 @@ class SocketServer:
             self._close_least_recently_used()
         self.accepted[client.listener] = self.accepted.get(client.listener, 0) + 1
         self._clients[client] = None
-        return ""
+        return None
 
     def _close_least_recently_used(self) -> None:
         """Make room for a connection on the inter-broker listener."""

@@ -26,7 +26,7 @@ class AutoJoiner:
         self._controllers = controllers
         self._request = request
         self._joined = joined
-        self._last_failure = ""
+        self._last_failure: str | None = None
         """The last failure, so that it is not logged repeatedly."""
         self._timer: Timer | None = None
 
@@ -34,7 +34,7 @@ class AutoJoiner:
         self._timer = None
         if self._joined():
             # Keep checking. The node may have been removed while it was down, and learn of that only later.
-            self._retry("")
+            self._retry(None)
         else:
             self._send(Api.ADD_RAFT_VOTER, self._request, self._added)
 
@@ -51,7 +51,7 @@ class AutoJoiner:
 
         self._controllers.request(api, message, on_response, CONTROLLER_TIMEOUT)
 
-    def _retry(self, reason: str) -> None:
+    def _retry(self, reason: str | None) -> None:
         if reason and reason != self._last_failure:
             log.warning("this node has not joined the controller quorum yet: %s", reason)
         self._last_failure = reason
@@ -63,14 +63,14 @@ class AutoJoiner:
             topics = [{"topic_name": TOPIC, "partitions": [{"partition_index": 0}]}]
             self._send(Api.DESCRIBE_QUORUM, {"topics": topics}, self._described)
         else:
-            self._retry(response["error_message"] or ErrorCode(code).name if code else "")
+            self._retry(response["error_message"] or ErrorCode(code).name if code else None)
 
     def _described(self, response: Message) -> None:
         node = self._request["voter_id"]
         rows = response["topics"][0]["partitions"][0]["current_voters"] if response["topics"] else []
         row = next((row for row in rows if row["replica_id"] == node), None)
         if row is None:
-            self._retry("")
+            self._retry(None)
         elif row["last_fetch_timestamp"] >= 0:
             self._retry(f"another controller with node.id {node} is running")
         else:

@@ -88,14 +88,14 @@ def quorum_epoch(disk: Disk) -> int:
     return 0 if found is None else min(int(found[1]), _EPOCH_MAX)
 
 
-def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str:
-    """Return a message if ``image`` does not continue the history of the copy in ``root``, and otherwise "".
+def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str | None:
+    """Return a message if ``image`` does not continue the history of the copy in ``root``, and otherwise None.
 
     A majority voted for the leader of the copy's last epoch, and an import takes its epoch from a majority. So a higher
     epoch proves that the leader was elected after the import, or that the import has not seen this cluster's data.
     """
     if own is None or own.epoch <= image.kraft_epoch:
-        return ""
+        return None
     origin = f"was imported at epoch {image.kraft_epoch}" if image.kraft_epoch else "began as a new cluster"
     return (
         f"{root}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and offset"

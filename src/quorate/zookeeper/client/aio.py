@@ -84,9 +84,9 @@ class AsyncClient:
         return 0 if self._client is None else self._client.session.id
 
     @property
-    def last_failure(self) -> str:
-        """The address and the reason of the latest connection that ended, or ""."""
-        return self._client.failures[-1] if self._client is not None and self._client.failures else ""
+    def last_failure(self) -> str | None:
+        """The address and the reason of the latest connection that ended, or None."""
+        return self._client.failures[-1] if self._client is not None and self._client.failures else None
 
     async def connect(self) -> None:
         """Wait until the client is connected. The errors are those of ``send``."""

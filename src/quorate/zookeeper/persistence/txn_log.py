@@ -266,7 +266,7 @@ class LogReader:
     """Iterates over the transactions of one file, including duplicates. It reads the file in windows.
 
     After the iteration, ``end`` is the offset after the last complete record, or 0 if the header is torn. ``torn``
-    describes the damage after it, and is empty if there is none. Raises CorruptionError for damage that a crash cannot
+    describes the damage after it, and is None if there is none. Raises CorruptionError for damage that a crash cannot
     explain, and UsageError for a file that is not a transaction log. Both name the file as ``shown``.
     """
 
@@ -275,7 +275,7 @@ class LogReader:
         self.shown = shown or path
         self.size = disk.size(path)
         self.end = 0
-        self.torn = ""
+        self.torn: str | None = None
         self.incomplete = False
         """True if the torn record is incomplete, rather than complete with a wrong checksum."""
         self.more = False

@@ -161,8 +161,8 @@ class ConnectionServer(ABC):
         """Whether more requests are outstanding than globalOutstandingLimit allows."""
 
     @abstractmethod
-    def admit(self, connection: "ClientConnection") -> str:
-        """Register a new connection. Return the reason to reject it, or an empty string."""
+    def admit(self, connection: "ClientConnection") -> str | None:
+        """Register a new connection. Return the reason to reject it, or None."""
 
     @abstractmethod
     def remove_connection(self, connection: "ClientConnection") -> None:

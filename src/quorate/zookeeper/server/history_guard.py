@@ -101,14 +101,14 @@ class HistoryGuard:
         """Remember the history in a leader's LEADERINFO."""
         self._offered = _decode(trailer) or TermHistory()
 
-    def check_leader(self, sid: int) -> str:
-        """Return the reason to stop instead of accepting DIFF, TRUNC or SNAP, or "".
+    def check_leader(self, sid: int) -> str | None:
+        """Return the reason to stop instead of accepting DIFF, TRUNC or SNAP, or None.
 
         Only by then has a quorum confirmed that the leader must have every committed transaction.
         """
         theirs = self._offered or TermHistory()
         fork = fork_of(self.history, theirs._replace(end=self._end))
-        return self._describe(sid, theirs, fork) if fork else ""
+        return self._describe(sid, theirs, fork) if fork else None
 
     def adopt(self) -> None:
         """Adopt the prospective leader's terms. Call it before its epoch is stored as the current one."""
@@ -146,9 +146,9 @@ class HistoryGuard:
         self._peers = {sid: theirs for sid, theirs in self._peers.items() if sid in sids}
         self.conflicts = {sid: fork for sid, fork in self.conflicts.items() if sid in sids}
 
-    def compare(self, active: Configuration, serving: bool, only: int = -1) -> str:
-        """Compare our history with those of all peers, or ``only`` one. Return the reason to stop, or ""."""
-        ours, reason = self.history, ""
+    def compare(self, active: Configuration, serving: bool, only: int = -1) -> str | None:
+        """Compare our history with those of all peers, or ``only`` one. Return the reason to stop, or None."""
+        ours, reason = self.history, None
         for sid, theirs in self._peers.items():
             if only not in (-1, sid):
                 continue

@@ -235,8 +235,8 @@ class Server(ConnectionServer):
     def accept_secure(self) -> ClientConnection:
         return ClientConnection(self, secure=True)
 
-    def admit(self, connection: ClientConnection) -> str:
-        """Register a new connection. Return the reason to reject it, or an empty string."""
+    def admit(self, connection: ClientConnection) -> str | None:
+        """Register a new connection. Return the reason to reject it, or None."""
         host = connection.address[0]
         count = self._per_address.get(host, 0)
         self.connections[connection] = None
@@ -244,7 +244,7 @@ class Server(ConnectionServer):
         if self._address_limit and count >= self._address_limit:
             self.stats.connection_rejected += 1
             return f"too many connections from this address, maxClientCnxns is {self._address_limit}"
-        return ""
+        return None
 
     def remove_connection(self, connection: ClientConnection) -> None:
         if connection not in self.connections:

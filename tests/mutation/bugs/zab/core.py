@@ -108,8 +108,8 @@ def _forget_spent_voters(self: Leader, learner: LearnerState, info: FollowerInfo
 
 def _never_abdicate(self: Leader, learner: LearnerState, ack: AckEpoch) -> None:
     _receive_epoch_ack(self, learner, ack)
-    if "more recent history" in self.failed:
-        self.failed = ""
+    if self.failed is not None and "more recent history" in self.failed:
+        self.failed = None
         self._epoch_acks.add(learner.sid)
         self._consider_epoch_acks()
 

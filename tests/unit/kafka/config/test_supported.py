@@ -13,7 +13,7 @@ def test_page_of_settings_is_current() -> None:
 
 def test_every_setting_without_effect_has_a_reason() -> None:
     found = kafka_settings.without_effect()
-    assert found.get("") is None
+    assert None not in found
     assert found.keys() == NO_EFFECT.keys()
 
 

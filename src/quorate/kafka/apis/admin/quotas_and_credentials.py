@@ -78,7 +78,7 @@ def _components(rows: list[Message]) -> list[Message]:
     """Validate a filter, and return its components in the order in which Kafka applies them. Raises KafkaError."""
     by_type: dict[str, Message] = {}
     for row in rows:
-        type_, kind, reason = row["entity_type"], row["match_type"], ""
+        type_, kind, reason = row["entity_type"], row["match_type"], None
         if not type_:
             reason = "Invalid empty entity type."
         elif type_ in by_type:
