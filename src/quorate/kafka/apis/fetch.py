@@ -11,6 +11,7 @@ A broker that sends many small responses also delays the next round, so that res
 (``FetchLinger``).
 """
 
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -171,23 +172,41 @@ class FetchApi:
         return -max(in_rack)[1] if in_rack else -1
 
 
+class _Activity(Enum):
+    """The activity of a fetch. A poll leads from WAITING to POLLING and back. Each read passes STARTING_READ."""
+
+    WAITING = auto()
+    POLLING = auto()
+    """A poll has begun. It may be waiting for a read, or for the next turn of the event loop."""
+    STARTING_READ = auto()
+    """The poll is calling the log. If the result comes during that call, the poll continues by itself."""
+
+
+class _Deadline(Enum):
+    """The stages of a fetch's timeout, in this order."""
+
+    AHEAD = auto()
+    EXPIRED = auto()
+    """The fetch responds at the end of a poll, however few bytes it has."""
+    OVERDUE = auto()
+    """It has also stopped waiting for a read. It starts no other, because the callback may still come."""
+
+
 class DelayedFetch:
     """A Fetch request in progress, and an operation in the purgatory. Mirrors Kafka's ``DelayedFetch``."""
 
     __slots__ = (
+        "_activity",
         "_api",
         "_awaited",
-        "_expired",
+        "_deadline",
         "_fetch_request",
         "_found",
         "_max_bytes",
         "_max_offset",
         "_must_respond",
         "_omitted",
-        "_overdue",
-        "_polling",
         "_rack",
-        "_reading_inline",
         "_request",
         "_scarce_files",
         "_session",
@@ -218,17 +237,14 @@ class DelayedFetch:
         """True if a result must reach the client immediately."""
         self._to_poll: list[CachedPartition] = []
         """The partitions that remain to be polled. The next one is last."""
-        self._polling = False
+        self._activity = _Activity.WAITING
         self._awaited: CachedPartition | None = None
         """The partition whose log is being read."""
         self._max_offset = 0
         """The offset up to which this client may read that log."""
-        self._reading_inline = False
         self._omitted: list[CachedPartition] = []
         """The partitions that did not fit into the response."""
-        self._expired = False
-        self._overdue = False
-        """True once it has stopped waiting for a read. It starts no other, because the callback may still come."""
+        self._deadline = _Deadline.AHEAD
         self.completed = False
         session.pending_fetch = self
         request.on_cancel = self.cancel
@@ -246,13 +262,14 @@ class DelayedFetch:
                 self._fail()
 
     def on_expiration(self) -> None:
-        if self._expired and self._sliced and self._awaited is not None:
+        if self._deadline is _Deadline.AHEAD:
+            self._deadline = _Deadline.EXPIRED
+        elif self._sliced and self._awaited is not None:
             # The read may wait for a descriptor that only this response, or others in the same state, can release.
             self._omitted.append(self._awaited)
-            self._awaited, self._overdue = None, True
+            self._awaited, self._deadline = None, _Deadline.OVERDUE
             self._continue()
             return
-        self._expired = True
         self.poll(None)
         if not self.completed:
             self._api.deadlines.add(_READ_TIMEOUT, self)
@@ -265,8 +282,8 @@ class DelayedFetch:
 
     def poll(self, shared: _Results | None) -> None:
         """Poll all ready partitions, and respond if the fetch is satisfied."""
-        if not (self._polling or self.completed):
-            self._polling = True
+        if self._activity is _Activity.WAITING and not self.completed:
+            self._activity = _Activity.POLLING
             ready = self._session.ready
             self._to_poll = [*reversed(ready)]
             ready.clear()
@@ -320,10 +337,11 @@ class DelayedFetch:
                 aborted: list[tuple[int, int]] | None = [] if error.code in _UNKNOWN_PARTITION_ERRORS else None
                 results[cached] = FetchedPartition(cached.topic, cached.request_row[0], error.code, aborted=aborted)
                 self._must_respond = True
-        self._polling = False
+        self._activity = _Activity.WAITING
         fetch_request, session = self._fetch_request, self._session
         enough = self._size >= fetch_request.min_bytes or self._must_respond or self._omitted
-        if enough or self._expired or fetch_request.max_wait_ms <= 0 or not session.cached_partitions:
+        may_wait = self._deadline is _Deadline.AHEAD and fetch_request.max_wait_ms > 0
+        if enough or not may_wait or not session.cached_partitions:
             self._respond()
         elif session.ready:
             self.wake()
@@ -385,15 +403,15 @@ class DelayedFetch:
                 if shared is not None:
                     shared[replica, cached.request_row] = found
                 return False
-        if self._overdue or (self._scarce_files >= SCARCE_FILES_MAX and self._size):
+        if self._deadline is _Deadline.OVERDUE or (self._scarce_files >= SCARCE_FILES_MAX and self._size):
             self._omitted.append(cached)
             return False
         self._max_offset = max_offset
         self._awaited = cached
-        self._reading_inline = True
+        self._activity = _Activity.STARTING_READ
         read = log.read if found.aborted is None else partial(read_committed, log, found.aborted)
         read(offset, left, max_offset, self._read, at_least_one=not self._size)
-        self._reading_inline = False
+        self._activity = _Activity.POLLING
         return self._is_reading()
 
     def _is_reading(self) -> bool:
@@ -425,7 +443,7 @@ class DelayedFetch:
                     self._scarce_files += 1
         elif cached.request_row[2] < self._max_offset:
             self._omitted.append(cached)
-        if not self._reading_inline:
+        if self._activity is not _Activity.STARTING_READ:
             self._continue()
 
     # ---- the response

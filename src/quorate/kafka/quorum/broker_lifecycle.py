@@ -7,6 +7,7 @@ leaderships.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from logging import getLogger
 
@@ -30,6 +31,16 @@ _FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
 )
 """The registration errors that a retry cannot resolve."""
+
+
+class _RequestState(Enum):
+    """The state of the one request that may be in flight. A response leads back to IDLE, and STOPPED is final."""
+
+    IDLE = auto()
+    IN_FLIGHT = auto()
+    OUTDATED = auto()
+    """Something has changed since the request in flight was sent, so the next one follows its response at once."""
+    STOPPED = auto()
 
 
 @dataclass(slots=True)
@@ -88,9 +99,7 @@ class BrokerLifecycleManager:
         self._unfenced = unfenced
         self._failed = failed
         self._serving = False
-        self._in_flight = False
-        self._dirty = False
-        """True if something has changed since the request in flight was sent."""
+        self._state = _RequestState.IDLE
         self._offline_dirs: list[bytes] = []
         self._unconfirmed: list[Callable[[int], None]] = []
         """The callbacks of ``confirm`` that wait for a heartbeat response."""
@@ -106,7 +115,6 @@ class BrokerLifecycleManager:
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
         self._shutdown_timer: Timer | None = None
-        self._stopped = False
 
     def start(self) -> None:
         """Register the broker. Call this once its listeners are bound and its logs are recovered."""
@@ -180,7 +188,7 @@ class BrokerLifecycleManager:
     def shut_down(self, done: Callable[[], None]) -> None:
         """Start a controlled shutdown. ``done`` is called when this broker leads no partition, or after the timeout."""
         self._done = done
-        if self.epoch < 0 or self._stopped:
+        if self.epoch < 0 or self._state is _RequestState.STOPPED:
             self._finish_shutdown()
             return
         self._shutdown_timer = self._env.call_at(self._env.now() + self._shutdown_timeout, self._finish_shutdown)
@@ -194,7 +202,7 @@ class BrokerLifecycleManager:
 
     def stop(self) -> None:
         """Send no more requests. A later ``shut_down`` ends at once."""
-        self._stopped = True
+        self._state = _RequestState.STOPPED
         for timer in (self._timer, self._shutdown_timer):
             if timer is not None:
                 timer.cancel()
@@ -202,31 +210,33 @@ class BrokerLifecycleManager:
     # ---- requests, one at a time
 
     def _send_next(self) -> None:
-        if self._stopped:
-            return
-        if self._in_flight:
-            self._dirty = True
+        if self._state is _RequestState.IN_FLIGHT:
+            self._state = _RequestState.OUTDATED
+        if self._state is not _RequestState.IDLE:
             return
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._in_flight = True
-        self._dirty = False
+        self._state = _RequestState.IN_FLIGHT
         if self.epoch < 0:
-            self._send(Api.BROKER_REGISTRATION, self._register(), self._registered)
+            self._send(Api.BROKER_REGISTRATION, self._register())
         else:
             self._covered = len(self._unconfirmed)
-            self._send(Api.BROKER_HEARTBEAT, self._heartbeat(), self._on_heartbeat)
+            self._send(Api.BROKER_HEARTBEAT, self._heartbeat())
 
-    def _send(self, api: Api, message: Message, callback: Callable[[Message], None]) -> None:
+    def _send(self, api: Api, message: Message) -> None:
         def on_response(response: Message | KafkaError) -> None:
-            self._in_flight = False
-            if self._stopped:
+            if self._state is _RequestState.STOPPED:
                 return
+            outdated = self._state is _RequestState.OUTDATED
+            self._state = _RequestState.IDLE
             code = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
             if code == ErrorCode.NONE and not isinstance(response, KafkaError):
                 self._backoff = LIFECYCLE_BACKOFF_MIN
-                callback(response)
+                if api == Api.BROKER_REGISTRATION:
+                    self._registered(response)
+                else:
+                    self._on_heartbeat(response, outdated)
             elif isinstance(response, dict) and len(conflict := unpack_positions(response["conflict"])) == 2:
                 self._on_conflict(*conflict)
             elif isinstance(response, dict) and response.get("broker_epoch", -1) >= 0:
@@ -313,7 +323,7 @@ class BrokerLifecycleManager:
             "wall_time_ms": max(self._env.wall_ms(), 0),
         }
 
-    def _on_heartbeat(self, response: Message) -> None:
+    def _on_heartbeat(self, response: Message, outdated: bool) -> None:
         offset, time = response["metadata_offset"], response["cluster_time_ms"]
         self._set_cluster_time(time)
         self._catching_up += [(offset, partial(done, time)) for done in self._unconfirmed[: self._covered]]
@@ -321,7 +331,7 @@ class BrokerLifecycleManager:
         self._release()
         if response["should_shut_down"] and self._done is not None:
             self._finish_shutdown()
-        elif self._dirty or self._unconfirmed:
+        elif outdated or self._unconfirmed:
             self._wait(0)
         else:
             settled = response["is_caught_up"] and self._done is None and not self._catching_up

@@ -11,6 +11,7 @@ connection must then be closed.
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from struct import Struct
 from typing import Final
 
@@ -60,6 +61,16 @@ class UnsentError(QuorateError):
     """The request was not sent, so it was certainly not executed."""
 
 
+class _State(Enum):
+    """The session's progress on one connection, in this order. The loss of the connection leads back to CONNECTING."""
+
+    CONNECTING = auto()
+    """There is no connection, or its handshake or a SASL login is incomplete."""
+    CONNECTED = auto()
+    CLOSING = auto()
+    """The client has sent closeSession. The session is forgotten when the connection ends, even without a reply."""
+
+
 class ClientSession:
     """The state of one session. It appends the bytes to send to ``out``. See ``Client`` for the arguments."""
 
@@ -86,7 +97,7 @@ class ClientSession:
         """The SASL logins that are incomplete on this connection. Nothing else is sent until they finish."""
         self._max_buffer = max_buffer
         self._requested_timeout_ms = timeout_ms
-        self._established = False
+        self._state = _State.CONNECTING
         self._open: deque[tuple[int, Request, Done]] = deque()
         self._open_bytes = 0
         self._unset_watches = 0
@@ -108,12 +119,11 @@ class ClientSession:
         """The negotiated session timeout."""
         self.password = NO_PASSWORD
         self._watches = ClientWatchManager()
-        self._closing = False
 
     @property
     def ready(self) -> bool:
         """Whether requests can be sent."""
-        return self._established and self.id != 0 and not self._closing and not self.must_close
+        return self._state is _State.CONNECTED and self.id != 0 and not self.must_close
 
     @property
     def outstanding(self) -> int:
@@ -136,7 +146,8 @@ class ClientSession:
         self.xid = self.xid % _LAST_XID + 1
         self._open.append((self.xid, request, done))
         self._open_bytes += len(request.body) + _REQUEST_BYTES
-        self._closing = request.op == Op.CLOSE_SESSION
+        if request.op == Op.CLOSE_SESSION:
+            self._state = _State.CLOSING
         self._send(self.xid, request.op, request.body, now)
 
     def _send(self, xid: int, op: int, body: bytes, now: int) -> None:
@@ -160,7 +171,8 @@ class ClientSession:
     def tick(self, now: int) -> int:
         """Send a ping if one is due, or abandon a silent server. Return the time of the next tick."""
         timeout = self.timeout_ms * MILLISECOND
-        read_timeout = timeout * 2 // 3 if self._established else max(timeout // 3, 1)
+        established = self._state is not _State.CONNECTING
+        read_timeout = timeout * 2 // 3 if established else max(timeout // 3, 1)
         due = self._last_received_at + read_timeout
         if now >= due:
             if self._grace_tick or now - self._due < _PAUSE_THRESHOLD:
@@ -169,7 +181,7 @@ class ClientSession:
             # Data that the server sent during the pause may still be unread.
             self._grace_tick = True
             due = now + _PAUSE_THRESHOLD
-        if self._established:
+        if established:
             if now - self._sent >= timeout // 3:
                 self._send(PING_XID, Op.PING, b"", now)
             due = min(due, self._sent + timeout // 3)
@@ -178,14 +190,14 @@ class ClientSession:
 
     def closed(self) -> None:
         """Handle the loss of the connection. Outstanding requests end with CONNECTION_LOSS."""
-        established, self._established = self._established, False
+        previous, self._state = self._state, _State.CONNECTING
         lost, self._open = self._open, deque()
         self._open_bytes = 0
         for _, _, done in lost:
             done(Reply(Code.CONNECTION_LOSS))
-        if self._closing:
+        if previous is _State.CLOSING:
             self.forget()
-        if established:
+        if previous is not _State.CONNECTING:
             self._watcher(WatchedEvent(Event.NONE, KeeperState.DISCONNECTED))
 
     # ---- data from the server
@@ -206,7 +218,7 @@ class ClientSession:
             frame = buffer[offset + 4 : end]
             offset = end
             try:
-                if self._established:
+                if self._state is not _State.CONNECTING:
                     self._frame(frame, now)
                 elif self._logins:
                     self._handle_sasl_challenge(frame, now)
@@ -255,7 +267,7 @@ class ClientSession:
         if self._logins:
             self._send(0, Op.SASL, pack_buffer(b""), now)
             return
-        self._established = True
+        self._state = _State.CONNECTED
         for scheme, secret in self._credentials:
             self._send(AUTH_XID, Op.AUTH, INT.pack(0) + pack_string(scheme) + pack_buffer(secret), now)
         for op, body in self._watches.pack(self.last_zxid):
