@@ -54,6 +54,8 @@ _SECRET_FILES = {
     "KAFKA_SSL_TRUSTSTORE_CREDENTIALS": "ssl.truststore.password",
 }
 """The variables that name a file in ``SECRETS_DIR``. The setting is the file's path, or for a password its content."""
+_CLUSTER_KEYS = ("process.roles", zookeeper_mode.CONNECT, VOTERS, BOOTSTRAP_SERVERS)
+"""The settings that place a node in a cluster."""
 _ONE_REPLICA = {
     "offsets.topic.replication.factor": "1",
     "transaction.state.log.replication.factor": "1",
@@ -89,32 +91,66 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     environ = script_variables.translate(environ, ignored)
     topics = script_variables.initial_topics(environ)
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
-    cluster_id = "" if image is None else image.cluster_id()
-    from_env = from_variables(environ if image is None else image.others, ignored)
-    environ = environ if image is None else {**environ, **image.others}
+    if image is None:
+        cluster_id, from_env = "", from_variables(environ, ignored)
+    else:
+        cluster_id, from_env = image.cluster_id(), from_variables(image.others, ignored)
+        environ = {**environ, **image.others}
     if image is not None and image.mounted_file:
-        found = {each.key: each for each in (*_from_file(image.mounted_file), *overrides)}
-        for key, setting in from_env.items():
-            if key not in found or found[key].value != setting.value:
-                ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
-        users = image.apply(found)
-        image.report_unused()
-        ignored.warnings += _missed_volumes(found)
-        return ImageSettings(list(found.values()), image.mounted_file, cluster_id, users, environ, topics)
-    file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
+        # In Bitnami's image, a mounted file replaces the variables and the image's defaults.
+        file = image.mounted_file
+        found = _by_key(*_from_file(file), *overrides)
+        _report_replaced(from_env, found, file, ignored)
+        users = _apply_bitnami(image, found)
+    else:
+        # In the other images, the variables override a mounted file.
+        file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
+        _derive_listeners(from_env, environ)
+        from_file = [] if file == SOURCE else _from_file(file)
+        found = _by_key(*from_file, *from_env.values(), *overrides)
+        users = _add_image_defaults(found, file, environ, image, ignored)
+    ignored.warnings += _missed_volumes(found)
+    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics)
+
+
+def _by_key(*settings: Setting) -> dict[str, Setting]:
+    """Return the last setting of each key."""
+    return {setting.key: setting for setting in settings}
+
+
+def _report_replaced(
+    from_env: Mapping[str, Setting], found: Mapping[str, Setting], file: str, ignored: IgnoredSettings
+) -> None:
+    for key, setting in from_env.items():
+        if key not in found or found[key].value != setting.value:
+            ignored.add(setting, f"has no effect, because {file} replaces the variables")
+
+
+def _apply_bitnami(image: bitnami.Variables, found: dict[str, Setting]) -> list[ScramUser]:
+    users = image.apply(found)
+    image.report_unused()
+    return users
+
+
+def _derive_listeners(from_env: dict[str, Setting], environ: Mapping[str, str]) -> None:
+    """Let a broker that has only advertised listeners bind their ports on all interfaces."""
     if ADVERTISED in from_env and LISTENERS not in from_env and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", from_env[ADVERTISED].value)
         from_env[LISTENERS] = from_env[ADVERTISED]._replace(key=LISTENERS, value=value)
-    found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *from_env.values(), *overrides)}
+
+
+def _add_image_defaults(
+    found: dict[str, Setting],
+    file: str,
+    environ: Mapping[str, str],
+    image: bitnami.Variables | None,
+    ignored: IgnoredSettings,
+) -> list[ScramUser]:
+    """Add the roles, replication factors and log directory that ``found`` lacks. Return the SCRAM users to create."""
     has_zookeeper = zookeeper_mode.is_used(found)
-    is_single = file == SOURCE and found.keys().isdisjoint(
-        ("process.roles", zookeeper_mode.CONNECT, VOTERS, BOOTSTRAP_SERVERS)
-    )
-    for path in filter(os.path.isfile, UNREAD_FILES if file == SOURCE else ()):
-        message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
-        if (is_single or has_zookeeper) and _is_mounted(path):
-            raise ConfigError(message, path)
-        ignored.warnings.append(f"{path} {message}")
+    is_single = file == SOURCE and found.keys().isdisjoint(_CLUSTER_KEYS)
+    if file == SOURCE:
+        _report_unread_files(ignored, refuse_mounted=is_single or has_zookeeper)
     if is_single:
         _add_single_node(found)
     elif has_zookeeper:
@@ -124,14 +160,21 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
         if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
             _add_defaults(found, _ONE_REPLICA)
-        users = image.apply(found)
-        image.report_unused()
+        users = _apply_bitnami(image, found)
     if "log.dir" not in found:
         volume, folder = script_variables.log_dir(environ)
         is_chosen = has_zookeeper and mounts.is_on_volume(volume, _read_bytes, os.path.exists)
         _add_defaults(found, {"log.dirs": folder if is_chosen else _log_dir()})
-    ignored.warnings += _missed_volumes(found)
-    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics)
+    return users
+
+
+def _report_unread_files(ignored: IgnoredSettings, *, refuse_mounted: bool) -> None:
+    """Warn about each of ``UNREAD_FILES`` that exists. With ``refuse_mounted``, a mounted one raises ConfigError."""
+    message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
+    for path in filter(os.path.isfile, UNREAD_FILES):
+        if refuse_mounted and _is_mounted(path):
+            raise ConfigError(message, path)
+        ignored.warnings.append(f"{path} {message}")
 
 
 def _read_bytes(path: str) -> bytes:
