@@ -7,7 +7,7 @@ from quorate.common.environment import Handler
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 
-class Line:
+class FakeConnection:
     """A fake ``common.environment.Connection``."""
 
     certificate = b""

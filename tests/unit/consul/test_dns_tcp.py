@@ -1,7 +1,7 @@
 """The DNS server over TCP, with clients that send many queries and read slowly."""
 
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.dns.frontend import Respond
@@ -16,21 +16,21 @@ def test_responses_are_generated_only_as_fast_as_the_client_reads() -> None:
     clock = Clock()
     server = DnsTcpServer(clock, lambda query, done: done(query + bytes(LONG - len(query))))
     handler = server.accept()
-    line = Line(clock, handler)
+    connection = FakeConnection(clock, handler)
     handler.received(QUESTION * 500 + QUESTION[:3])
     clock.go()
-    assert len(line.sent) < WRITE_HIGH_WATER + 2 * LONG
-    assert not line.is_reading()
+    assert len(connection.sent) < WRITE_HIGH_WATER + 2 * LONG
+    assert not connection.is_reading()
     received = 0
-    while data := line.take():
+    while data := connection.take():
         received += len(data)
         clock.go()
     assert received == 500 * (LONG + 2)
-    assert line.is_reading()
+    assert connection.is_reading()
     handler.received(QUESTION[3:])
-    assert len(line.take()) == LONG + 2
+    assert len(connection.take()) == LONG + 2
     clock.go(2 * IDLE_TIMEOUT // MILLISECOND)
-    assert not line.is_open()
+    assert not connection.is_open()
     assert server.count == 0
 
 
@@ -43,7 +43,7 @@ def test_pipelined_queries_yield_to_other_work() -> None:
         done(b"")
 
     handler = DnsTcpServer(clock, respond).accept()
-    Line(clock, handler)
+    FakeConnection(clock, handler)
     handler.received(QUESTION * 1000)
     assert len(queries) == QUERIES_PER_TURN
     clock.go()
@@ -57,21 +57,21 @@ def test_handler_exception_closes_the_connection() -> None:
         raise ZeroDivisionError
 
     handler = DnsTcpServer(clock, respond).accept()
-    line = Line(clock, handler)
+    connection = FakeConnection(clock, handler)
     handler.received(QUESTION)
     clock.go()
-    assert not line.is_open()
+    assert not connection.is_open()
 
 
 def test_connection_limit_of_one_address_leaves_room_for_others() -> None:
-    class Other(Line):
+    class Other(FakeConnection):
         peer = ("10.0.0.8", 50000)
 
     clock = Clock()
     server = DnsTcpServer(clock, lambda query, done: done(query))
-    lines = [Line(clock, server.accept()) for _ in range(CONNECTIONS_MAX)]
-    assert not lines[-1].is_open()
+    connections = [FakeConnection(clock, server.accept()) for _ in range(CONNECTIONS_MAX)]
+    assert not connections[-1].is_open()
     assert Other(clock, server.accept()).is_open()
     clock.go(2 * IDLE_TIMEOUT // MILLISECOND)
     assert server.count == 0
-    assert Line(clock, server.accept()).is_open()
+    assert FakeConnection(clock, server.accept()).is_open()

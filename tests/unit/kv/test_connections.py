@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import wire
@@ -29,13 +29,13 @@ def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     clock = Clock()
     server = server_of(clock, lambda: {"id": 1})
     handler = server.accept()
-    line = Line(clock, handler)
+    connection = FakeConnection(clock, handler)
     if data:
         handler.received(data)
     clock.go(STALL_TIMEOUT // MILLISECOND // 2)
-    assert line.is_open()
+    assert connection.is_open()
     clock.go(LATE)
-    assert not line.is_open()
+    assert not connection.is_open()
     assert server.connections == 0
 
 
@@ -43,11 +43,11 @@ def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
 def test_another_protocol_version_is_rejected(version: int) -> None:
     clock = Clock()
     handler = server_of(clock, lambda: {"id": 1}).accept()
-    line = Line(clock, handler)
+    connection = FakeConnection(clock, handler)
     handler.received(wire.request(1, wire.HELLO, wire.MAGIC + bytes((version,))))
     clock.go()
     reason = f"the client uses version {version} of the store's protocol, expected 4"
-    assert line.take() == wire.reply(1, wire.REFUSED, reason.encode())
+    assert connection.take() == wire.reply(1, wire.REFUSED, reason.encode())
 
 
 def test_expensive_requests_do_not_starve_other_clients() -> None:
@@ -60,17 +60,17 @@ def test_expensive_requests_do_not_starve_other_clients() -> None:
         return {"id": 1}
 
     handler = server_of(clock, describe).accept()
-    line = Line(clock, handler)
+    connection = FakeConnection(clock, handler)
     beats: list[int] = []
     clock.call_soon(lambda: beats.append(len(requests)))
     handler.received(STATUS * 50)
-    assert not line.is_reading()
+    assert not connection.is_reading()
     clock.go()
     assert beats[0] <= 3
     clock.go(1000)
     assert len(requests) == 50
-    assert line.sent.count(b'"id": 1') == 50
-    assert line.is_reading()
+    assert connection.sent.count(b'"id": 1') == 50
+    assert connection.is_reading()
 
 
 def test_queued_requests_are_not_copied_per_time_slice() -> None:
@@ -85,7 +85,7 @@ def test_queued_requests_are_not_copied_per_time_slice() -> None:
         return {"id": 1}
 
     handler = server_of(clock, describe).accept()
-    Line(clock, handler)
+    FakeConnection(clock, handler)
     count = 20_000
     handler.received(STATUS * count)
     tracemalloc.start()
@@ -100,11 +100,11 @@ def test_idle_or_slow_client_stays_connected() -> None:
     clock = Clock()
     server = server_of(clock, lambda: {"id": 1})
     idle, slow = server.accept(), server.accept()
-    lines = Line(clock, idle), Line(clock, slow)
+    connections = FakeConnection(clock, idle), FakeConnection(clock, slow)
     idle.received(STATUS)
     for byte in STATUS:
         slow.received(bytes((byte,)))
         clock.go(STALL_TIMEOUT // SECOND * 900)
     clock.go(10 * LATE)
-    assert [line.is_open() for line in lines] == [True, True]
-    assert lines[1].sent == lines[0].sent != b""
+    assert [connection.is_open() for connection in connections] == [True, True]
+    assert connections[1].sent == connections[0].sent != b""

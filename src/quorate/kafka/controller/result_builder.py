@@ -36,7 +36,7 @@ class ResultBuilder:
 
     ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
     known to be alive. ``ignores_case`` is True if the file system ignores the case of names. ``position`` is the
-    number of partitions that earlier runs of the request's handler have swept, and ``sweep_max`` is the most that
+    number of partitions that earlier runs of the request's handler have swept, and ``sweep_max`` is the maximum that
     this run handles. ``wall_ms`` is the wall-clock time in milliseconds.
     """
 

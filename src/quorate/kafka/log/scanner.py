@@ -157,8 +157,8 @@ class SegmentScanner:
             raise DamageError(damage) from None
         return data
 
-    def _fill(self, least: int) -> Steps:
-        length = min(max(self.chunk, least), CHUNK, self.end - self.position)
+    def _fill(self, min_bytes: int) -> Steps:
+        length = min(max(self.chunk, min_bytes), CHUNK, self.end - self.position)
         self.chunk = min(4 * self.chunk, CHUNK)
         self.data = yield from self._read(self.position, length)
         self.at = 0

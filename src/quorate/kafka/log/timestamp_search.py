@@ -109,14 +109,14 @@ def _find_record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int
 
 
 def _find_in_batch(log: LogFiles, data: bytes, batch: BatchHeader, timestamp: int, start: int) -> TimestampSearch:
-    least = None if batch.log_append_time else timestamp - batch.base_timestamp
+    min_delta = None if batch.log_append_time else timestamp - batch.base_timestamp
     try:
         records = open_cursor(data, 0, batch, DECOMPRESSED_MAX)
-        while not records.find(least, start - batch.base_offset):
+        while not records.find(min_delta, start - batch.base_offset):
             if not records.end_step():
                 return None
             yield log.volume.pause
     except (ValueError, OverflowError) as error:
         raise cursor_error(batch, error) from None
-    time = batch.max_timestamp if least is None else batch.base_timestamp + records.timestamp_delta
+    time = batch.max_timestamp if min_delta is None else batch.base_timestamp + records.timestamp_delta
     return TimestampAndOffset(batch.base_offset + records.offset_delta, time, batch.leader_epoch)

@@ -65,13 +65,13 @@ def choose_version(versions: BrokerVersions, api: Api, oldest: int, newest: int)
     Raises:
         KafkaError: They have no version in common.
     """
-    least, most = versions.get(api, (0, -1))
-    if most < oldest or least > newest:
-        supported = f"versions {least} to {most}" if most >= 0 else "no version"
+    broker_oldest, broker_newest = versions.get(api, (0, -1))
+    if broker_newest < oldest or broker_oldest > newest:
+        supported = f"versions {broker_oldest} to {broker_newest}" if broker_newest >= 0 else "no version"
         expected = f"version {newest}" if oldest == newest else f"one of {oldest} to {newest}"
         message = f"the broker supports {supported} of {api.name}, expected {expected}"
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, message)
-    return newest if newest < most else most
+    return min(newest, broker_newest)
 
 
 def partition_for(key: bytes, partitions: int) -> int:

@@ -561,7 +561,7 @@ class _Parser:
                     self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
                 self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
                 config.unlisted, config.ensemble, config.ensemble_file = config.myself, stored, active_file
-                self.use_own_line()
+                self.use_own_client_addresses()
             elif config.reconfig_enabled and stored.lines() == config.ensemble.lines():
                 config.ensemble = stored  # Until the first reconfig, an edited list takes precedence.
         next_files = (self.file + NEXT_SUFFIX, os.path.join(config.data_dir, FALLBACK + NEXT_SUFFIX))
@@ -571,7 +571,7 @@ class _Parser:
         elif unfinished := next(filter(self.exists, next_files if self.dynamic_file else next_files[1:]), ""):
             raise ConfigError("a reconfiguration is not finished, expected reconfigEnabled=true", unfinished)
 
-    def use_own_line(self) -> None:
+    def use_own_client_addresses(self) -> None:
         config, myself = self.config, self.config.myself
         assert myself is not None
         config.client_address = myself.client or config.client_address

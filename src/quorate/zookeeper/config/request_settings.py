@@ -23,8 +23,8 @@ class RequestSettings:
         x509_super_user: The certificate subject that bypasses all ACLs.
         local_sessions: Whether new sessions are local.
         upgrade_local_sessions: Whether a local session becomes global when it creates an ephemeral node.
-        multi_read_max_ops: The most reads in a multiRead; 0 or less means no limit.
-        multi_read_max_bytes: The most bytes of data and names in its response; 0 or less means no limit.
+        multi_read_max_ops: The maximum number of reads in a multiRead; 0 or less means no limit.
+        multi_read_max_bytes: The maximum bytes of data and names in its response; 0 or less means no limit.
         container_never_used_ms: The age at which a container that never had a child is removed; 0 means never.
     """
 

@@ -139,7 +139,7 @@ class ZooKeeperMember(Driver):
             dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
             histories: The guard against other histories. Without one, the member trusts zxids as Apache does.
             member_list: The record of the last member list. Without one, the member trusts its configuration.
-            resolve: Looks up the names in this member's own line.
+            resolve: Looks up the names in this member's own ``server.N`` line.
         """
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
@@ -194,7 +194,7 @@ class ZooKeeperMember(Driver):
         self._linked: frozenset[int] = frozenset()
         """The members that are connected on the election port."""
         self.myself = config.myself
-        """This member's line in the newest active configuration that has one."""
+        """This member's ``server.N`` line in the newest active configuration that has one."""
         self.client_address, self.secure_address = config.client_address, config.secure_address
         self.peer: Peer | None = None
         self.core: Peer | Standalone
@@ -276,7 +276,7 @@ class ZooKeeperMember(Driver):
 
     @property
     def servers(self) -> tuple[ServerSpec, ...]:
-        """The lines of the pending configuration, then those of the active one, then this member's own."""
+        """The servers of the pending configuration, then those of the active one, then this member's own."""
         if self.peer is None:
             return self.config.ensemble.servers
         assert self.myself is not None
@@ -469,16 +469,16 @@ class ZooKeeperMember(Driver):
         retries = self.config.election_port_bind_retries
         self.failed(f"{error}; stopping after {retries} retries (electionPortBindRetry=0 removes that limit)")
 
-    def _compare_own_lines(self, active: Configuration, pending: Configuration) -> None:
+    def _compare_own_addresses(self, active: Configuration, pending: Configuration) -> None:
         """Find out whether a reconfig moves this leader's quorum port, or only spells its hosts differently."""
         leader = None if self.peer is None else self.peer.leader
         before, after = active.server(self.config.my_id), pending.server(self.config.my_id)
         if leader is None or before is None or after is None or before.quorum_addresses == after.quorum_addresses:
             return
-        compare = partial(self._own_lines_resolved, leader, before, after, pending.version)
+        compare = partial(self._own_addresses_resolved, leader, before, after, pending.version)
         resolve_all(self._resolve, before.quorum_addresses + after.quorum_addresses, compare)
 
-    def _own_lines_resolved(
+    def _own_addresses_resolved(
         self, leader: Leader, before: ServerSpec, after: ServerSpec, version: int, found: Resolved
     ) -> None:
         peer = self.peer
@@ -515,7 +515,7 @@ class ZooKeeperMember(Driver):
         if write.pending is None:
             self._record_members(write.active)
         else:
-            self._compare_own_lines(write.active, write.pending)
+            self._compare_own_addresses(write.active, write.pending)
         self._listen()
         self._connect_members()
         if self._histories is not None:

@@ -83,7 +83,7 @@ def test_phase_1_ends_with_exactly_a_quorum(size: int, accept_quorum: int, neede
     assert established(solo)
 
 
-def test_promise_of_another_ballot_or_of_a_stranger_does_not_count() -> None:
+def test_promise_of_another_ballot_or_of_a_non_member_does_not_count() -> None:
     solo, ballot = candidate()
     solo.receive(2, empty(ballot_of(1, 1)), empty(ballot_of(9, 1)))
     solo.receive(4, empty(ballot))

@@ -74,7 +74,7 @@ def test_member_waits_for_those_that_have_to_stop() -> None:
     assert node.failures == []
 
 
-def test_stranger_cannot_stop_a_member() -> None:
+def test_non_member_cannot_stop_a_member() -> None:
     node = restarted_with_log(1, 2, 3)
     announce(node, 4, 4, 5)
     assert node.failures == []

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler, Listener
 from quorate.common.time_units import MILLISECOND
@@ -23,14 +23,14 @@ class End:
 
     def __init__(self, clock: Clock, handler: Handler) -> None:
         self.handler = handler
-        self.line = Line(clock, handler)
+        self.connection = FakeConnection(clock, handler)
 
     def shake(self, sid: int, dials: bool, process: bytes = b"p") -> "End":
         handshake = Handshake(CLUSTER, sid, OWN if dials else 0, process.ljust(NONCE_SIZE), no_key())
-        data = handshake.begin() if dials else handshake.feed(self.line.take())
+        data = handshake.begin() if dials else handshake.feed(self.connection.take())
         while data:
             self.handler.received(data)
-            data = handshake.feed(self.line.take())
+            data = handshake.feed(self.connection.take())
         return self
 
     def send(self, *texts: bytes) -> None:
@@ -125,7 +125,7 @@ def test_eager_member_dials_a_greater_sid_at_once_only_when_it_is_new() -> None:
 def test_nothing_connects_before_the_links_begin() -> None:
     member = Member(LESSER, begin=False)
     member.go(5 * IDLE_MS)
-    assert (member.dials, member.accept().line.is_open()) == ([], False)
+    assert (member.dials, member.accept().connection.is_open()) == ([], False)
     member.links.begin()
     assert len(member.dials) == 1
 
@@ -135,11 +135,11 @@ def test_backoff_grows_until_a_connection_lasts() -> None:
     for _ in range(6):
         member.dials.pop().closed("refused")
         member.until(lambda: member.dials)
-    member.answered_by(LESSER).line.abort()
+    member.answered_by(LESSER).connection.abort()
     assert 250 <= member.until(lambda: member.dials) <= 750
     end = member.answered_by(LESSER)
     member.keep_alive(end, IDLE_MS)
-    end.line.abort()
+    end.connection.abort()
     assert member.until(lambda: member.dials) <= 30
 
 
@@ -147,7 +147,7 @@ def test_member_that_had_dialled_is_dialled_when_its_connection_ends() -> None:
     member = Member(GREATER)
     end = member.called_by(GREATER)
     member.keep_alive(end, 200)
-    end.line.abort()
+    end.connection.abort()
     assert IDLE_MS <= member.until(lambda: member.dials) <= 2 * IDLE_MS
 
 
@@ -155,7 +155,7 @@ def test_removed_member_is_disconnected_and_not_dialled_again() -> None:
     member = Member(LESSER, GREATER, 9)
     removed, kept, unlisted = member.answered_by(LESSER), member.called_by(GREATER), member.called_by(6)
     member.know(GREATER)
-    assert [end.line.is_open() for end in (removed, kept, unlisted)] == [False, True, True]
+    assert [end.connection.is_open() for end in (removed, kept, unlisted)] == [False, True, True]
     member.keep_alive(kept, 5 * IDLE_MS)
     assert not member.dials
 
@@ -165,7 +165,7 @@ def test_closed_links_neither_listen_nor_dial(begin: bool) -> None:
     member = Member(LESSER, GREATER, begin=begin)
     ends = [member.accept(), *([member.answered_by(LESSER)] if begin else [])]
     member.links.close()
-    assert not any(end.line.is_open() for end in ends)
+    assert not any(end.connection.is_open() for end in ends)
     member.know(LESSER, GREATER)
     member.go(5 * IDLE_MS)
     assert (member.dials, member.listener.close.called) == ([], True)
@@ -182,7 +182,7 @@ def test_connection_that_the_greater_sid_dialled_is_kept(sid: int, ours_first: b
         ours, theirs = member.answered_by(sid), member.called_by(sid)
     else:
         theirs, ours = member.called_by(sid), member.answered_by(sid)
-    assert (ours.line.is_open(), theirs.line.is_open()) == (sid == LESSER, sid == GREATER)
+    assert (ours.connection.is_open(), theirs.connection.is_open()) == (sid == LESSER, sid == GREATER)
     member.go()
     assert member.events[-1] == (sid, "up")
 
@@ -195,7 +195,7 @@ def test_frames_of_a_replaced_connection_are_dropped(sid: int) -> None:
     member.go()
     new.send(b"", b"first")
     assert member.events == [(sid, "up"), (sid, "down"), (sid, "up"), (sid, b"first")]
-    assert not old.line.is_open()
+    assert not old.connection.is_open()
 
 
 @pytest.mark.parametrize("process", [b"first", b"second"])
@@ -206,7 +206,7 @@ def test_two_live_processes_cannot_share_a_sid(process: bytes, caplog: pytest.Lo
     member.keep_alive(current, 2 * IDLE_MS)
     member.events.clear()
     again, duplicate = member.called_by(GREATER, process), process == b"second"
-    assert (current.line.is_open(), again.line.is_open()) == (duplicate, not duplicate)
+    assert (current.connection.is_open(), again.connection.is_open()) == (duplicate, not duplicate)
     assert (not member.events, "another process also claims to be member 8" in caplog.text) == (duplicate, duplicate)
 
 
@@ -217,13 +217,13 @@ def test_idle_connection_gets_keepalives_and_a_busy_one_does_not() -> None:
     member = Member()
     end = member.called_by(GREATER)
     member.go(IDLE_MS // 2)
-    assert end.line.take() == KEEPALIVE * 2
+    assert end.connection.take() == KEEPALIVE * 2
     for _ in range(3):
         member.go(30)
         member.links.send(GREATER, b"x")
         member.links.send(LESSER, b"not connected")
         member.go(20)
-    assert end.line.take() == b"xxx"
+    assert end.connection.take() == b"xxx"
 
 
 def test_idle_timeout_doubles_after_a_false_alarm_and_halves_after_a_stable_period() -> None:
@@ -234,7 +234,7 @@ def test_idle_timeout_doubles_after_a_false_alarm_and_halves_after_a_stable_peri
         end = member.called_by(GREATER)
         assert not member.links.timed_out(GREATER)
         member.keep_alive(end, alive)
-        waited = member.until(lambda: not end.line.is_open(), 100)
+        waited = member.until(lambda: not end.connection.is_open(), 100)
         assert member.links.timed_out(GREATER)
         return waited // IDLE_MS
 
@@ -247,7 +247,7 @@ def test_pause_of_this_process_is_not_taken_for_silence() -> None:
     end = member.called_by(GREATER)
     member.spend(10 * IDLE_MS)
     member.go()
-    assert end.line.is_open()
+    assert end.connection.is_open()
 
 
 @pytest.mark.parametrize(
@@ -257,23 +257,23 @@ def test_slow_connect_of_an_eager_member_is_not_taken_for_silence(eager: bool, c
     member = Member(LESSER, eager=eager)
     member.go(connect_ms)
     end = End(member, member.dials.pop())
-    assert member.until(lambda: not end.line.is_open(), 100) == left_ms
+    assert member.until(lambda: not end.connection.is_open(), 100) == left_ms
 
 
 def test_handshake_that_trickles_is_closed_and_gets_no_keepalive() -> None:
     member = Member()
     end = member.accept()
     for byte in Handshake(CLUSTER, GREATER, OWN, bytes(NONCE_SIZE), no_key()).begin()[:10]:
-        assert end.line.is_open()
+        assert end.connection.is_open()
         end.handler.received(bytes([byte]))
         member.go(1000)
-    assert (end.line.is_open(), end.line.sent, member.links.timed_out(0)) == (False, b"", False)
+    assert (end.connection.is_open(), end.connection.sent, member.links.timed_out(0)) == (False, b"", False)
 
 
-def test_strangers_evict_only_the_oldest_stranger() -> None:
+def test_unidentified_connections_evict_only_the_oldest_of_their_kind() -> None:
     member = Member(LESSER)
     ends = [End(member, member.dials.pop()), member.called_by(GREATER), *[member.accept() for _ in range(65)]]
-    assert [number for number, end in enumerate(ends) if not end.line.is_open()] == [2]
+    assert [number for number, end in enumerate(ends) if not end.connection.is_open()] == [2]
 
 
 def test_member_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -282,17 +282,17 @@ def test_member_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPat
     end = member.called_by(GREATER)
     for frame in (b"abc", b"d", b"e"):
         member.links.send(GREATER, frame)
-    assert (end.line.sent, end.line.is_open()) == (b"abcd", False)
+    assert (end.connection.sent, end.connection.is_open()) == (b"abcd", False)
 
 
 def test_peer_with_another_key_is_told_and_disconnected(caplog: pytest.LogCaptureFixture) -> None:
     member = Member()
     end, handshake = member.accept(), Handshake(CLUSTER, GREATER, OWN, bytes(NONCE_SIZE), (b"other", b""))
     end.handler.received(handshake.begin())
-    end.handler.received(handshake.feed(end.line.take()) + wire.frame([b"hello"]))
+    end.handler.received(handshake.feed(end.connection.take()) + wire.frame([b"hello"]))
     with pytest.raises(HandshakeError, match="member 5 rejects this member"):
-        handshake.feed(end.line.take())
-    assert (end.line.is_open(), member.events) == (False, [])
+        handshake.feed(end.connection.take())
+    assert (end.connection.is_open(), member.events) == (False, [])
     assert "no connection with 10.0.0.9: member 8 has a cluster key" in caplog.text
 
 
@@ -300,7 +300,7 @@ def test_dialled_address_must_belong_to_the_expected_member() -> None:
     member = Member(LESSER)
     end = End(member, member.dials.pop())
     end.handler.received(Handshake(CLUSTER, 3, OWN, bytes(NONCE_SIZE), no_key()).begin())
-    assert not end.line.is_open()
+    assert not end.connection.is_open()
 
 
 def test_warnings_are_limited_per_minute(caplog: pytest.LogCaptureFixture) -> None:
@@ -326,10 +326,10 @@ def test_first_bytes_select_the_protocol() -> None:
             handler.writing_resumed()
         end.handler.received(piece)
     member.go(10_000)
-    assert (end.line.is_open(), silent.line.is_open()) == (True, False)
+    assert (end.connection.is_open(), silent.connection.is_open()) == (True, False)
     end.handler.closed("reset")
     assert [(name, *arguments) for name, arguments, _ in other.method_calls] == [
-        ("connected", end.line),
+        ("connected", end.connection),
         ("received", b"QPck"),
         ("writing_paused",),
         ("writing_resumed",),

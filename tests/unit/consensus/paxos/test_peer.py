@@ -396,7 +396,7 @@ def test_disconnected_follower_gets_nothing_and_its_late_replies_are_ignored() -
     assert (sorted(solo.sent), solo.log.decided) == ([2], 1)
 
 
-def test_leader_prepares_members_and_learners_that_connect_but_no_stranger() -> None:
+def test_leader_prepares_members_and_learners_that_connect_but_no_non_member() -> None:
     solo = Solo(connected=(2,))
     solo.lead(2)
     for sid in (4, 5):

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler, Listener
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
@@ -29,13 +29,13 @@ class _Sink:
     def closed(self, reason: str) -> None: ...
 
 
-class End(Line):
+class End(FakeConnection):
     """The other end of a connection."""
 
     def __init__(self, clock: Clock, handler: Handler) -> None:
         super().__init__(clock, handler)
         self.send = handler.received
-        self._replies = Line(clock, _Sink())
+        self._replies = FakeConnection(clock, _Sink())
 
     def log_in(self, then: bytes = b"") -> None:
         """Log in as the dialler. ``then`` arrives together with the last message of the login."""

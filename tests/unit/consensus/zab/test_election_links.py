@@ -4,7 +4,7 @@ from collections.abc import Callable, Set
 
 import pytest
 from tests.support.clock import Clock, ManualTimer
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 from tests.unit.consensus.zab.ports import OPTIONAL, REQUIRED, End, Ports
 
 from quorate.common.environment import Handler, Listener
@@ -32,7 +32,7 @@ class Network(Clock):
         super().__init__()
         self._delay = delay * MILLISECOND
         self._accept: list[Callable[[], Handler]] = []
-        self._line: Line | None = None
+        self._line: FakeConnection | None = None
         self._dialling: ManualTimer | None = None
 
     def listen(
@@ -43,7 +43,7 @@ class Network(Clock):
 
     def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         def connected() -> None:
-            if Line(self, handler).sent:
+            if FakeConnection(self, handler).sent:
                 self._after(1, self.replace_link)
 
         self._after(2, connected)
@@ -56,7 +56,7 @@ class Network(Clock):
 
     def _dialled(self) -> None:
         handler = self._accept[0]()
-        self._line, self._dialling = Line(self, handler), None
+        self._line, self._dialling = FakeConnection(self, handler), None
         handler.received(encode_initial_message(2, "two:3888"))
 
     def _after(self, trips: int, callback: Callable[[], None]) -> ManualTimer:
@@ -162,7 +162,7 @@ def test_announced_address_is_dialled_only_with_reconfiguration(
     assert member.dialled == dialled
 
 
-def test_strangers_cause_a_limited_number_of_dials_and_do_not_lock_out_a_member() -> None:
+def test_non_members_cause_a_limited_number_of_dials_and_do_not_lock_out_a_member() -> None:
     member = Member(SMALLER, reconfigurable=True)
     member.refuse()
     for sid in range(2, 100):

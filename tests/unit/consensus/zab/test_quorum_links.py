@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 from tests.unit.consensus.zab.ports import OPTIONAL, REQUIRED, Ports
 
 from quorate.consensus.zab.configuration import Address
@@ -44,11 +44,11 @@ class Member:
     def _parser(self) -> SnapshotParser:
         raise AssertionError("inbound peers send no snapshot")
 
-    def call(self) -> tuple[Line, QuorumLink]:
+    def call(self) -> tuple[FakeConnection, QuorumLink]:
         link = QuorumLink(self.links, 0)
-        line = Line(self.clock, link)
+        connection = FakeConnection(self.clock, link)
         link.received(encode(FollowerInfo(7, 0, False)))
-        return line, link
+        return connection, link
 
     def link_accepted(self, link: int, address: tuple[str, int]) -> None:
         self.received[link] = []
@@ -72,23 +72,23 @@ class Member:
 def test_partial_packets_share_bounded_memory() -> None:
     member = Member()
     small = encode(Service(REQUEST, CHUNK))
-    honest_line, honest = member.call()
+    honest_connection, honest = member.call()
     honest.received(small[:1000])
     greedy = [member.call() for _ in range(10)]
     beginning = encode(Service(REQUEST, CHUNK * 60))[:1000]
-    for line, link in greedy:
+    for connection, link in greedy:
         link.received(beginning)
         for _ in range(30):
-            if line.is_open():
+            if connection.is_open():
                 link.received(CHUNK)
             member.clock.go()
         assert sum(each.buffered for each in member.links.links.values()) <= PARTIAL_BYTES_MAX
     honest.received(small[1000:])
-    assert honest_line.is_open()
+    assert honest_connection.is_open()
     (_, request) = member.received[honest.number]
     assert isinstance(request, Service)
     assert request.data == CHUNK
-    left = [line.is_open() for line, _ in greedy]
+    left = [connection.is_open() for connection, _ in greedy]
     assert 0 < left.count(True) < len(left)
 
 
@@ -107,33 +107,33 @@ def test_large_packet_from_one_peer_is_accepted() -> None:
 
 def test_snapshot_that_is_newer_than_planned_replaces_the_transactions_in_it() -> None:
     member = Member()
-    line, link = member.call()
+    connection, link = member.call()
     entries = [ZabEntry(zxid, b"") for zxid in (5, 6, 7)]
     link.send([Snap(4), Proposals(entries), Commits(5, 6)])
     member.clock.go()
-    assert line.take() == encode(Snap(6)) + b"tree" + SNAPSHOT_SIGNATURE + encode(Proposals(entries[2:]))
+    assert connection.take() == encode(Snap(6)) + b"tree" + SNAPSHOT_SIGNATURE + encode(Proposals(entries[2:]))
 
 
 def test_newleader_follows_the_commits_that_a_fuzzy_snapshot_may_contain() -> None:
     member = Member()
-    line, link = member.call()
+    connection, link = member.call()
     during: list[Message] = [Proposals([ZabEntry(7, b"txn")]), Commits(7, 7)]
     link.send([Snap(6), NewLeader(0)])
     for message in during:
         link.send([message])
     member.clock.go()
-    assert line.take().partition(SNAPSHOT_SIGNATURE)[2] == b"".join(map(encode, [*during, NewLeader(0)]))
+    assert connection.take().partition(SNAPSHOT_SIGNATURE)[2] == b"".join(map(encode, [*during, NewLeader(0)]))
 
 
 @pytest.mark.parametrize("observer", [False, True])
 def test_reconfig_during_a_snapshot_closes_the_link(observer: bool) -> None:
-    line, link = Member().call()
+    connection, link = Member().call()
     earlier, later = ZabEntry(7, b"txn"), ZabEntry(8, b"txn")
     earlier.config = later.config = b"members"
     link.send([Snap(6), Proposals([earlier]), NewLeader(0)])
-    assert line.is_open()
+    assert connection.is_open()
     link.send([Activate(8, 1, later) if observer else Proposals([later])])
-    assert not line.is_open()
+    assert not connection.is_open()
 
 
 INFO, PING = FollowerInfo(7, 0, False), Ping(1)

@@ -2,7 +2,7 @@
 
 import pytest
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND
@@ -29,7 +29,7 @@ class Member(Clock):
     def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self.dialled += host
         self.link = handler
-        Line(self, handler)
+        FakeConnection(self, handler)
 
     def vote(self, times: int, vote: Notification = LOOKING) -> None:
         for _ in range(times):

@@ -253,24 +253,24 @@ def test_flush_all_syncs_every_append_so_far() -> None:
 
 
 @pytest.mark.parametrize("when", ["before", "during"])
-@pytest.mark.parametrize("obstacle", ["damage", "truncating", "closing", "failure", "roll"])
-def test_checkpoint_claims_nothing_if_the_log_changes_state(obstacle: str, when: str) -> None:
+@pytest.mark.parametrize("condition", ["damage", "truncating", "closing", "failure", "roll"])
+def test_checkpoint_claims_nothing_if_the_log_changes_state(condition: str, when: str) -> None:
     bench = Bench()
     log = bench.filled(3)
     done = bench.begin(checkpoint(log)) if when == "during" else None
-    if obstacle == "damage":
+    if condition == "damage":
         log.report(Damage(path(0), 0, 0, 1, "test"))
-    elif obstacle == "truncating":
+    elif condition == "truncating":
         log.tasks.begin_truncation(log.volume.discard_later([], 5000))
-    elif obstacle == "closing":
+    elif condition == "closing":
         log.closing = True
-    elif obstacle == "failure":
+    elif condition == "failure":
         log.volume.close()
     else:
         log.roll(3)
     if done is None:
         bench.run(checkpoint(log))
-        assert bench.snapshots() == [3] * (obstacle == "roll")
+        assert bench.snapshots() == [3] * (condition == "roll")
     bench.settle()
     assert log.recovery_point.synced_prefix is None
 

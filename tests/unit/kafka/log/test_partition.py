@@ -340,19 +340,19 @@ def test_refill_restores_one_segment_at_a_time_and_notifies_the_replica() -> Non
     assert not log.truncating, "the files have nothing for this offset"
 
 
-@pytest.mark.parametrize("obstacle", ["newer epoch", "damage", "unreadable", "earlier offset", "compacted before"])
-def test_refill_appends_nothing_that_may_not_continue_the_log(obstacle: str) -> None:
+@pytest.mark.parametrize("condition", ["newer epoch", "damage", "unreadable", "earlier offset", "compacted before"])
+def test_refill_appends_nothing_that_may_not_continue_the_log(condition: str) -> None:
     bench = Bench()
-    if obstacle == "compacted before":
+    if condition == "compacted before":
         bench.log().evidence.end_rewrite(0)
     log = repaired(bench)
-    if obstacle == "newer epoch":
+    if condition == "newer epoch":
         log.append_as_follower(placed(2, 5), 5)
-    elif obstacle == "damage":
+    elif condition == "damage":
         log.report(damage(0, 0, 1))
-    elif obstacle == "unreadable":
+    elif condition == "unreadable":
         bench.files.reads_to_fail = 1
-    elif obstacle == "earlier offset":
+    elif condition == "earlier offset":
         bench.truncate(log, 1)
     end = log.end_offset
     log.refill(9)

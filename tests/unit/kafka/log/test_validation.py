@@ -130,12 +130,12 @@ def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.
     monkeypatch.setattr("quorate.net.time_slicing._SLICE", 1)
     nodes, client = one_node("t")
     unfinished: set[ClientBatch] = set()
-    most = 0
+    max_unfinished = 0
     step, cancel = ClientBatch.step, ClientBatch.cancel
 
     def counted_step(batch: ClientBatch) -> bool:
-        nonlocal most
-        most = max(most, len(unfinished - {batch}))
+        nonlocal max_unfinished
+        max_unfinished = max(max_unfinished, len(unfinished - {batch}))
         nodes.scheduler.now += 100_000
         more = step(batch)
         (unfinished.add if more else unfinished.discard)(batch)
@@ -158,7 +158,7 @@ def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.
     for first, second in pairs:
         assert produce_result(first())["error_code"] == 0
         assert produce_result(second())["base_offset"] >= produce_result(first())["base_offset"] + 10_240
-    assert most == 1
+    assert max_unfinished == 1
 
 
 TYPES = ("uncompressed", "gzip", "snappy", "lz4", "zstd")

@@ -53,13 +53,13 @@ def random_records(random: Random) -> list[Record]:
 
     count = random.choice((1, 1, 2, 3, 8, 70)) if random.random() < 0.998 else STEP + 3
     sizes, times = SIZES if count < 9 else SIZES[:5], TIMES[: random.randint(1, len(TIMES))]
-    most_headers = random.choice((0, 0, 1, 3)) if count > 3 or random.random() < 0.99 else 2 * STEP
+    max_headers = random.choice((0, 0, 1, 3)) if count > 3 or random.random() < 0.99 else 2 * STEP
     return [
         Record(
             field(sizes),
             field(sizes),
             START_MS + random.choice(times),
-            [("n" * random.choice(SIZES[:7]), field(SIZES[:8])) for _ in range(random.randint(0, most_headers))],
+            [("n" * random.choice(SIZES[:7]), field(SIZES[:8])) for _ in range(random.randint(0, max_headers))],
         )
         for _ in range(count)
     ]

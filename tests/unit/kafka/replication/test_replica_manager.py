@@ -224,7 +224,7 @@ def test_stopped_manager_fails_its_writes_and_changes_nothing_more(monkeypatch: 
 
 
 @pytest.mark.parametrize(
-    ("obstacle", "folders"),
+    ("interfere", "folders"),
     [
         (lambda broker: None, ["t-0", "t-0-stray"]),
         (lambda broker: broker.replicas.stop(), ["t-0"]),
@@ -235,14 +235,14 @@ def test_stopped_manager_fails_its_writes_and_changes_nothing_more(monkeypatch: 
     ids=["none", "stopped", "offline", "detached", "accepted"],
 )
 def test_log_is_set_aside_only_while_it_is_served_and_rejoined(
-    obstacle: Callable[[Broker], None], folders: list[str]
+    interfere: Callable[[Broker], None], folders: list[str]
 ) -> None:
     broker = leading("a")
     broker.assign(leader=2, epoch=1)
     old = broker.replica
     old.log.health.rejoined = True
     old.set_aside()
-    obstacle(broker)
+    interfere(broker)
     broker.advance(50)
     assert broker.folders() == folders
     assert broker.replicas.all.get(("t", 0), old).log.end_offset == 2 - len(folders)

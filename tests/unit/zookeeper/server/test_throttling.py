@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import cast
 
 from tests.support.clock import Clock
-from tests.support.fake_connection import Line
+from tests.support.fake_connection import FakeConnection
 from tests.support.zookeeper_wire import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
@@ -19,17 +19,17 @@ def request(op: int, body: bytes) -> bytes:
     return pack_buffer(struct.pack(">ii", 1, op) + body)
 
 
-def connected() -> tuple[Clock, Server, ClientConnection, Line]:
+def connected() -> tuple[Clock, Server, ClientConnection, FakeConnection]:
     """Connect a client to a follower that never commits."""
     clock = Clock()
     server = Server(clock, 1, RequestSettings(), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None)
     server.follow(cast(Replication, SimpleNamespace(following=False, epoch=0)))
     client = server.accept()
-    line = Line(clock, client)
+    connection = FakeConnection(clock, client)
     client.received(pack_buffer(struct.pack(">iqiq", 0, 0, 30_000, 0) + pack_buffer(bytes(16))))
     client.established(True)
     clock.go()
-    return clock, server, client, line
+    return clock, server, client, connection
 
 
 def login(name: str) -> bytes:
@@ -38,26 +38,26 @@ def login(name: str) -> bytes:
 
 def test_throttled_connection_is_queued_only_once() -> None:
     """Each queue entry polls the connection again, so duplicate entries used to double on every round."""
-    clock, server, client, line = connected()
+    clock, server, client, connection = connected()
     reads = request(Op.EXISTS, path_watch_body("/")) * PENDING_MAX
     scan = request(Op.GET_ALL_CHILDREN_NUMBER, pack_string("/"))
     client.received(request(Op.SET_DATA, set_body("/", b"")) + reads + scan)
     for polls in range(1, 6):
-        assert (server.stats.request_throttle_wait_count, line.is_reading()) == (polls, False)
+        assert (server.stats.request_throttle_wait_count, connection.is_reading()) == (polls, False)
         server.finished(0)
         clock.go()
 
 
 def test_client_with_long_identity_is_throttled_at_limit() -> None:
-    _, server, client, line = connected()
+    _, server, client, connection = connected()
     client.received(login("a" * 300) + request(Op.SYNC, pack_string("/")) * 1100)
-    assert (server.outstanding, line.is_reading()) == (1001, False)
+    assert (server.outstanding, connection.is_reading()) == (1001, False)
 
 
 def test_total_size_of_client_identities_is_bounded() -> None:
-    clock, _, client, line = connected()
+    clock, _, client, connection = connected()
     for name in "abcdef":
-        assert line.is_open()
+        assert connection.is_open()
         client.received(login(name * 3000))
         clock.go()
-    assert not line.is_open()
+    assert not connection.is_open()

@@ -221,9 +221,9 @@ class _CleaningPass:
         """Map the keys of the dirty segments before ``end``, or of as many batches as fit. Also return their end."""
         partition = self._partition
         segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
-        most_keys = end - partition.segments.containing(dirty).base_offset
+        max_keys = end - partition.segments.containing(dirty).base_offset
         buffer, load_factor = partition.volume.schedule.dedupe_buffer, partition.volume.schedule.dedupe_load_factor
-        keys = _offset_map(min(most_keys, int(buffer // SLOT_BYTES * load_factor)), buffer)
+        keys = _offset_map(min(max_keys, int(buffer // SLOT_BYTES * load_factor)), buffer)
         while keys.allocate():
             if self._time_slice.is_over():
                 yield from self._time_slice.pause()
