@@ -186,7 +186,7 @@ DIAGRAMS: Final = {
     ),
     "paxos": Diagram(
         lambda seed: simulate(
-            seed, "paxos", CALM, members=3, groups=1, accept_quorum=0, clients=1, holders=0, lease=0, requests=50,
+            seed, "paxos", CALM, members=3, accept_quorum=0, clients=1, holders=0, lease=0, requests=50,
             heartbeat=50 * MILLISECOND, election_timeout=200 * MILLISECOND,
         ),
         {"c1": "client", "<a>": "acceptor", "<leader>": "proposer (leader)", "<b>": "acceptor"},

@@ -217,10 +217,10 @@ def put(count: int, clients: int) -> None:
         settings = HostSettings(sid, members, ("127.0.0.1", sid))
         disk: Any = MemoryDisk(loop)
         hosts[sid] = Host(loop, disk, disk, settings, service, sys.exit)
-        kv_service: Any = hosts[sid].groups[1].service
+        kv_service: Any = hosts[sid].group.service
         server.service = kv_service
         hosts[sid].start()
-    while not (leaders := [sid for sid, host in hosts.items() if host.groups[1].leading]):
+    while not (leaders := [sid for sid, host in hosts.items() if host.group.leading]):
         loop.run_once()
     loop.listen("", 0, servers[leaders[0]].accept)
     connections = [Clients(clients // CONNECTIONS) for _ in range(CONNECTIONS)]

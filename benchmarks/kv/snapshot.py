@@ -55,8 +55,8 @@ async def _cause_snapshot(cluster: KvCluster) -> None:
     status = cluster.status(1)
     assert status is not None
     # The names of snapshots sort by their log index.
-    current = Path(path_of(1, status["applied"])).name
-    pattern = f"**/{path_of(1, 0).rstrip('0')}*"
+    current = Path(path_of(status["applied"])).name
+    pattern = f"**/{path_of(0).rstrip('0')}*"
 
     def is_complete() -> bool:
         return any(path.name > current for path in cluster.folder.glob(pattern))

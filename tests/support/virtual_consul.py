@@ -25,7 +25,6 @@ CLIENTS = 7002
 MEMBERS = (1, 2, 3)
 OPTIONS = {
     "members": len(MEMBERS),
-    "groups": 1,
     "accept_quorum": 0,
     # Infrequent heartbeats keep the tests fast.
     "heartbeat": 300 * MILLISECOND,
@@ -107,7 +106,7 @@ class VirtualConsul:
         clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
         members = [{"id": member, "client": address, "peer": f"peer-{member}"} for member, address in clients.items()]
         server = KvServer(env, lambda: {"id": sid, "members": members})
-        service = self.world.service(sid, 1)
+        service = self.world.service(sid)
         assert service is not None
         server.service = service
         env.listen("", CLIENTS, server.accept)

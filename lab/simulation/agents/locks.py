@@ -82,7 +82,7 @@ class Locks:
                 self._world.scheduler.after(SECOND, self._create, sid)
                 return
             session = _Session(sid, json.loads(response.body)["ID"], sent_at, self._world.scheduler.now)
-            session.index = self._world.newest[1]
+            session.index = self._world.newest
             self._sessions.append(session)
             self._acquire(session)
 
@@ -129,11 +129,11 @@ class Locks:
     def poll(self) -> None:
         """Check that sessions end in the entry that fails their node, and only then."""
         world = self._world
-        stores = [service for sid in world.servers if (service := world.service(sid, 1)) is not None]
+        stores = [service for sid in world.servers if (service := world.service(sid)) is not None]
         for session in list(self._sessions):
             name, failed_at = world.machines[session.sid].name, self._liveness.failed_at[session.sid]
             if not session.failed_index and failed_at > session.created_at:
-                session.failed_index = world.newest[1]
+                session.failed_index = world.newest
             if any(one.replica.applied >= session.index and session.lease not in one.machine.leases for one in stores):
                 self._sessions.remove(session)
                 if not self._may_end(session):

@@ -28,7 +28,6 @@ def draw(seed: int) -> dict[str, Any]:
     return {
         **store.draw(seed),
         "members": 3,
-        "groups": 1,
         "accept_quorum": 0,
         "heartbeat": 300 * MILLISECOND,
         "election_timeout": 1200 * MILLISECOND,
@@ -47,7 +46,7 @@ def draw(seed: int) -> dict[str, Any]:
 
 def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
     options = swarm.complete(draw, FAULTS, seed, changes)
-    if (options["members"], options["groups"]) != (3, 1) or not 1 <= options["agents"] <= 200 or not options["think"]:
+    if options["members"] != 3 or not 1 <= options["agents"] <= 200 or not options["think"]:
         raise UsageError("simulation options: expected members 3, groups 1, agents from 1 to 200, and think above 0")
     return options
 

@@ -69,7 +69,7 @@ class SimKv:
         def invoke(sid: int) -> None:
             if pending.exchange is not None:
                 pending.exchange.request_arrived()
-            service = world.service(sid, 1) if sid else None
+            service = world.service(sid) if sid else None
             if service is None:
                 reply(None)
             else:

@@ -21,7 +21,6 @@ def draw(seed: int) -> dict[str, Any]:
     timeout = heartbeat * 4
     return {
         **members,
-        "groups": 1,
         "heartbeat": heartbeat,
         "election_timeout": timeout,
         "lease": timeout * stream.choice((0, 0, 1)),

@@ -113,7 +113,7 @@ class Run(PaxosRun):
     def _prepared(self) -> list[str]:
         """Return the ids of the prepared transactions."""
         world = self.world
-        service = world.service(world.leader(), 1)
+        service = world.service(world.leader())
         return [] if service is None else [repr(id_) for id_ in service.machine.locks.intents]
 
     def _swept(self, result: Done[Any] | Failed) -> None:

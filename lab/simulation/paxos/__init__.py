@@ -1,4 +1,4 @@
-"""The Paxos simulation: complete members of Paxos groups with the key-value store, on virtual machines.
+"""The Paxos simulation: complete members of a Paxos group with the key-value store, on virtual machines.
 
 ``options``
     the configuration of a run, drawn from its seed;

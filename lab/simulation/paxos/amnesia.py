@@ -19,7 +19,6 @@ from quorate.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_c
 
 KINDS = ("empty", "old", "one empty")
 """The volumes that the quorum gets. With ``one empty``, the others have old ones."""
-_GROUP = 1
 _KEPT, _LOST = b"first history", b"second history"
 _Image = list[dict[str, object]]
 
@@ -34,12 +33,12 @@ class Amnesia:
 
     def execute(self, kind: str) -> None:
         world = self._world
-        host = world.host(world.leader(_GROUP))
-        if host is None or len(memberships := {group.peer.acceptor.log.sids for group in host.groups.values()}) > 1:
+        host = world.host(world.leader())
+        if host is None:
             return
-        (sids,) = memberships
+        sids = host.group.peer.acceptor.log.sids
         intact, *others = RandomStream(world.seed, "amnesia").shuffled(sids)
-        quorum = host.groups[_GROUP].peer.settings.quorums(len(sids))[0]
+        quorum = host.group.peer.settings.quorums(len(sids))[0]
         if not 1 < quorum <= len(others):
             return
         world.probe(f"amnesia: {kind}")
@@ -57,7 +56,7 @@ class Amnesia:
         for sid in others[:quorum] if kind == "one empty" else others:
             world.start(sid)
         self._wait(20 * self._timeout)
-        if world.leader(_GROUP):
+        if world.leader():
             if kind == "one empty":
                 world.report_violation("amnesia: a quorum with an empty member elects a leader")
             self._write(_LOST)
@@ -87,7 +86,7 @@ class Amnesia:
                 world.report_violation(f"amnesia: member {sid} lacks the first history, or has a part of the second")
 
     def _has(self, sid: int, key: bytes) -> bool:
-        service = self._world.service(sid, _GROUP)
+        service = self._world.service(sid)
         return service is not None and key in service.machine.store.current
 
     def _write(self, key: bytes) -> None:
@@ -95,12 +94,12 @@ class Amnesia:
         command = pack_command(COMMIT, commit_body([], [Write(PUT, key, b"")]))
 
         def submit(sid: int) -> None:
-            service = world.service(sid, _GROUP)
+            service = world.service(sid)
             if service is not None and service.leading:
                 service.submit(command, lambda result: None)
 
         def is_written() -> bool:
-            leader = world.leader(_GROUP)
+            leader = world.leader()
             if not self._has(leader, key):
                 world.enter(leader, submit, leader)
             return self._has(leader, key)

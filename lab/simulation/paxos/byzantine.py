@@ -5,7 +5,7 @@ all others. It never claims entries that it lacks and never forgets a promise, b
 survives that.
 
 All invariants must still hold: no member stops because of a forged message, no acknowledged write is lost, and the
-groups recover when the fault ends. At the end, no disk may hold a number that the cluster cannot continue from
+group recovers when the fault ends. At the end, no disk may hold a number that the cluster cannot continue from
 (``World.check_no_absurd_state``).
 """
 
@@ -14,11 +14,8 @@ from collections.abc import Sequence
 
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import SentMessage
-from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.messages import (
-    Heartbeat,
-    HeartbeatReply,
     Message,
     Nack,
     Prepare,
@@ -38,13 +35,13 @@ _BALLOTS = ("ballot", "accepted", "promised", "released")
 
 
 def forge(stream: RandomStream, host: Host, sent: Sequence[SentMessage]) -> SentMessage | None:
-    """Return a forged (recipient, group, message), or None if the member has sent nothing yet."""
+    """Return a forged (recipient, message), or None if the member has sent nothing yet."""
     if not sent:
         return None
-    to, group, message = stream.choice(sent)
+    to, message = stream.choice(sent)
     mode = stream.between(0, 2)
     if mode == 0:
-        return to, group, message
+        return to, message
     if mode == 1:
         numbers = [name for name in sorted(vars(message)) if type(getattr(message, name)) is int]
         name = stream.choice(numbers)
@@ -53,20 +50,12 @@ def forge(stream: RandomStream, host: Host, sent: Sequence[SentMessage]) -> Sent
         if name in _BALLOTS:
             absurd = ballot_of(absurd & (1 << 48) - 1, proposer_of(getattr(message, name)))
         setattr(changed, name, absurd)
-        return to, group, changed
-    acceptor = host.groups[group].peer.acceptor
+        return to, changed
+    acceptor = host.group.peer.acceptor
     ballot = ballot_of(round_of(acceptor.promised) + stream.log_uniform(1, _ROUND_JUMP_MAX), host.settings.sid)
     candidates: tuple[Message, ...] = (
         Probe(ballot),
         Prepare(ballot, acceptor.accepted, acceptor.log.last, acceptor.log.decided),
         Nack(ballot_of(round_of(acceptor.promised), to), ballot),
     )
-    return to, group, stream.choice(candidates)
-
-
-def frame(group: int, message: Message) -> bytes:
-    if isinstance(message, Heartbeat):
-        return wire.frame(wire.pack_heartbeats([(group, message)]))
-    if isinstance(message, HeartbeatReply):
-        return wire.frame(wire.pack_heartbeat_replies([(group, message)]))
-    return wire.frame(wire.pack(group, message))
+    return to, stream.choice(candidates)

@@ -32,8 +32,7 @@ _ATTEMPTS_MAX = 12
 class KvSession:
     """A client session. ``id`` is 0 until the session is open."""
 
-    def __init__(self, group: int) -> None:
-        self.group = group
+    def __init__(self) -> None:
         self.id = 0
         self.opening = False
         self.seq = 0
@@ -42,19 +41,17 @@ class KvSession:
 
 
 class KvClient:
-    """A client that reads and writes random keys of one group."""
+    """A client that reads and writes random keys."""
 
     def __init__(
-        self, world: World, history: History, seen: dict[int, GroupHistory], number: int, shared: KvSession | None
+        self, world: World, history: History, seen: GroupHistory, number: int, shared: KvSession | None
     ) -> None:
         self._world = world
         self._history = history
         self._stream = RandomStream(world.seed, f"client {number}")
         self._name = f"c{number}"
-        group = self._stream.choice(world.groups)
-        self.session = shared or KvSession(group)
-        self._group = self.session.group
-        self._seen = seen[self._group]
+        self.session = shared or KvSession()
+        self._seen = seen
         self._keys = [b"k%d" % key for key in range(world.options["keys"])]
         self._seq = 0
         """The sequence number of the outstanding write, or 0."""
@@ -100,7 +97,7 @@ class KvClient:
         self._send(stream.around(pause))
 
     def _invoke(self, name: str, key: bytes | None, value: object) -> Operation:
-        named = None if key is None else f"{self._group}/{key.decode()}"
+        named = None if key is None else key.decode()
         return self._history.invoke(self._name, name, named, value)
 
     def _write(self, key: bytes) -> None:
@@ -148,7 +145,7 @@ class KvClient:
         world = self._world
         if attempt != self._attempt or self._operation is None or world.failure:
             return
-        sid = world.leader(self._group) if self._stream.chance(0.7) else 0
+        sid = world.leader() if self._stream.chance(0.7) else 0
         sid = sid or self._stream.choice(sorted(world.started))
         world.scheduler.after(2 * world.options["election_timeout"], self._on_timeout, attempt)
         if world.trace.events is not None:
@@ -159,7 +156,7 @@ class KvClient:
 
     def _submit(self, sid: int, attempt: int, exchange: Exchange | None) -> None:
         """Submit the operation inside the member's process."""
-        service = self._world.service(sid, self._group)
+        service = self._world.service(sid)
         if service is None:
             return
         if exchange is not None:
@@ -167,7 +164,7 @@ class KvClient:
         if not self._command:
             operation = self._operation
             assert operation is not None
-            key = str(operation.key).partition("/")[2].encode()
+            key = str(operation.key).encode()
             # If the process dies first, the callback is never called.
             service.read(
                 lambda ready: self._on_read(
@@ -281,7 +278,7 @@ class KvClients:
 
     def __init__(self, world: World) -> None:
         self.history = History(lambda: world.scheduler.now, model="kv")
-        self.seen = {group: GroupHistory() for group in world.groups}
+        self.seen = GroupHistory()
         self.clients: list[KvClient] = []
         for number in range(world.options["clients"]):
             shared = self.clients[-1].session if number % world.options["sharing"] else None

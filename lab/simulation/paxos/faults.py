@@ -1,4 +1,4 @@
-"""The faults of Paxos groups: crashes during log adoption, lost or late messages, stale leaders and reconfiguration.
+"""The faults of a Paxos group: crashes during log adoption, lost or late messages, stale leaders and reconfiguration.
 
 After each fault the checker issues its own reads, preferably at a member that could serve a stale one.
 """
@@ -16,6 +16,7 @@ from lab.simulation.paxos.byzantine import REPLAY_BUFFER_SIZE
 from lab.simulation.paxos.lease_workload import TTL_MAX
 from lab.simulation.paxos.world import AcceptorPromises, World
 from quorate.common.time_units import MILLISECOND
+from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
 from quorate.consensus.paxos.peer import PaxosOutput
 
@@ -47,18 +48,17 @@ class Nemesis(nemesis.Nemesis):
     def _check_read(self) -> None:
         """Read at a random member, preferably a deposed leader that may not know it yet."""
         world = self._world
-        group = self._read_stream.choice(world.groups)
         former = [
             sid
             for sid, incarnation in sorted(world.incarnations.items())
-            if incarnation.host is not None and incarnation.host.groups[group].leading and sid != world.leader(group)
+            if incarnation.host is not None and incarnation.host.group.leading and sid != world.leader()
         ]
-        world.check_read(self._read_stream.choice(former or sorted(world.started)), group)
+        world.check_read(self._read_stream.choice(former or sorted(world.started)))
 
-    def _check_stale_reads(self, sid: int, group: int, duration: int) -> None:
+    def _check_stale_reads(self, sid: int, duration: int) -> None:
         """Schedule checker reads over ``duration``, most of them early, while old responses are still trusted."""
         for part in range(1, _STALE_READ_CHECKS + 1):
-            self._world.scheduler.after(duration * part**2 // _STALE_READ_CHECKS**2, self._world.check_read, sid, group)
+            self._world.scheduler.after(duration * part**2 // _STALE_READ_CHECKS**2, self._world.check_read, sid)
 
     def _draw_clock(self, stream: RandomStream) -> list[int]:
         # Leases assume bounded drift and no clock jumps.
@@ -125,23 +125,22 @@ class Nemesis(nemesis.Nemesis):
 
     # ---- stale leaders
 
-    def _pick_leader(self, stream: RandomStream) -> tuple[int, int, list[int]]:
-        """Return a random group, its leader (0 if it has none or is alone), and its other members in random order."""
+    def _pick_leader(self, stream: RandomStream) -> tuple[int, list[int]]:
+        """Return the leader (0 if there is none or it is alone), and the other members in random order."""
         world = self._world
-        group = stream.choice(world.groups)
-        leader = world.leader(group)
+        leader = world.leader()
         host = world.host(leader)
-        others = [] if host is None else [sid for sid in host.groups[group].peer.acceptor.log.sids if sid != leader]
-        return group, leader if others else 0, stream.shuffled(others)
+        others = [] if host is None else [sid for sid in host.group.peer.acceptor.log.sids if sid != leader]
+        return leader if others else 0, stream.shuffled(others)
 
     def _draw_deaf_leader(self, stream: RandomStream) -> list[Any]:
-        group, leader, others = self._pick_leader(stream)
+        leader, others = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
         to = others[0] if leader and stream.chance(0.6) else 0
         delay = stream.between(0, 4 * self._options["delay"])
-        return [group, leader, others, to, delay, stream.between(timeout // 4, 3 * timeout)]
+        return [leader, others, to, delay, stream.between(timeout // 4, 3 * timeout)]
 
-    def _deaf_leader(self, group: int, leader: int, others: list[int], to: int, delay: int, duration: int) -> None:
+    def _deaf_leader(self, leader: int, others: list[int], to: int, delay: int, duration: int) -> None:
         """Block all messages to the leader, but not from it.
 
         If ``to`` is set, first start a handover to that member.
@@ -151,15 +150,15 @@ class Nemesis(nemesis.Nemesis):
         if host is None:
             return
         if to:
-            world.enter(leader, host.hand_over, group, to, lambda error: world.probe(f"handed over: {error is None}"))
+            world.enter(leader, host.hand_over, to, lambda error: world.probe(f"handed over: {error is None}"))
         world.scheduler.after(delay, self._partition, others, [leader], 0, duration, 0)
-        self._check_stale_reads(leader, group, duration)
+        self._check_stale_reads(leader, duration)
 
     def _draw_delayed_replies(self, stream: RandomStream) -> list[Any]:
         timeout = self._options["election_timeout"]
         return [*self._pick_leader(stream), stream.between(timeout // 2, timeout * 7 // 8)]
 
-    def _delayed_replies(self, group: int, leader: int, others: list[int], late: int) -> None:
+    def _delayed_replies(self, leader: int, others: list[int], late: int) -> None:
         """Delay the followers' replies until the leader has long been cut off, and deliver nothing after them."""
         if leader:
             after, options = self._world.scheduler.after, self._options
@@ -167,12 +166,12 @@ class Nemesis(nemesis.Nemesis):
             self._partition(others, [leader], 0, late, 0)
             after(options["heartbeat"], self._silence, [leader], others, silent)
             after(late + 4 * options["delay"], self._silence, others, [leader], silent)
-            self._check_stale_reads(leader, group, silent)
+            self._check_stale_reads(leader, silent)
 
     def _draw_stranded(self, stream: RandomStream) -> list[Any] | None:
         timeout, count = self._options["election_timeout"], self._options["holders"]
         leader = self._pick_leader(stream)
-        if not count or not leader[1]:
+        if not count or not leader[0]:
             return None
         holders = stream.shuffled(range(1, count + 1))[: stream.between(1, count)]
         late = stream.between(timeout // 2, timeout * 7 // 8) if stream.chance(0.3) else 0
@@ -180,15 +179,13 @@ class Nemesis(nemesis.Nemesis):
         duration = stream.choice((1, 2, TTL_MAX)) * timeout + stream.between(timeout, 3 * timeout)
         return [*leader, late, holders, duration]
 
-    def _stranded(
-        self, group: int, leader: int, others: list[int], late: int, holders: list[int], duration: int
-    ) -> None:
+    def _stranded(self, leader: int, others: list[int], late: int, holders: list[int], duration: int) -> None:
         """Let some lease holders reach only a stale leader, which is paused or gets its replies after ``late``."""
         self._world.stranded.update(dict.fromkeys(holders, leader))
         if late:
-            self._delayed_replies(group, leader, others, late)
+            self._delayed_replies(leader, others, late)
         else:
-            self._sleeping_leader(group, leader, duration)
+            self._sleeping_leader(leader, duration)
         self._world.scheduler.after(duration, self._reconnect, holders)
 
     def _reconnect(self, holders: list[int]) -> None:
@@ -200,7 +197,7 @@ class Nemesis(nemesis.Nemesis):
             self._partition(some, others, 0, duration, 0)
 
     def _draw_delayed_leader_messages(self, stream: RandomStream) -> list[Any]:
-        _, leader, others = self._pick_leader(stream)
+        leader, others = self._pick_leader(stream)
         return [leader, others, self._options["election_timeout"] * stream.between(2, 5)]
 
     def _delayed_leader_messages(self, leader: int, others: list[int], duration: int) -> None:
@@ -231,25 +228,25 @@ class Nemesis(nemesis.Nemesis):
             world.scheduler.after(duration, release)
 
     def _draw_sleeping_leader(self, stream: RandomStream) -> list[int]:
-        group, leader, _ = self._pick_leader(stream)
+        leader, _ = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
-        return [group, leader, stream.between(timeout // 2, 4 * timeout)]
+        return [leader, stream.between(timeout // 2, 4 * timeout)]
 
-    def _sleeping_leader(self, group: int, leader: int, duration: int) -> None:
+    def _sleeping_leader(self, leader: int, duration: int) -> None:
         """Pause the leader, and make a read the first event that it handles afterwards."""
         world = self._world
         if leader:
             self._pause(leader, duration)
-            world.scheduler.after(duration - 1, world.check_read, leader, group, True)
-            self._check_stale_reads(leader, group, 2 * duration)
+            world.scheduler.after(duration - 1, world.check_read, leader, True)
+            self._check_stale_reads(leader, 2 * duration)
 
     def _draw_forgetful_voter(self, stream: RandomStream) -> list[Any]:
-        group, leader, others = self._pick_leader(stream)
+        leader, others = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
         when = stream.between(timeout // 2, 3 * timeout)
-        return [group, leader, others, when, stream.between(MILLISECOND, timeout // 4)]
+        return [leader, others, when, stream.between(MILLISECOND, timeout // 4)]
 
-    def _forgetful_voter(self, group: int, leader: int, others: list[int], when: int, down: int) -> None:
+    def _forgetful_voter(self, leader: int, others: list[int], when: int, down: int) -> None:
         """Partition all followers but one from the leader. Later restart that one, and partition it too."""
         if not leader:
             return
@@ -257,7 +254,7 @@ class Nemesis(nemesis.Nemesis):
         voter, lost = others[0], others[1:]
         self._partition([leader], lost, 1, when + 3 * timeout, 0)
         world.scheduler.after(when, self._forget, voter, leader, down)
-        world.scheduler.after(when, self._check_stale_reads, leader, group, timeout)
+        world.scheduler.after(when, self._check_stale_reads, leader, timeout)
 
     def _forget(self, voter: int, leader: int, down: int) -> None:
         if self._active:
@@ -281,23 +278,23 @@ class Nemesis(nemesis.Nemesis):
             None if host is None else byzantine.forge(faulty_peer.stream, host, world.recently_sent[faulty_peer.sid])
         )
         if host is not None and found is not None:
-            to, group, message = found
-            world.enter(faulty_peer.sid, host.links.send, to, byzantine.frame(group, message))
+            to, message = found
+            world.enter(faulty_peer.sid, host.links.send, to, wire.frame(wire.pack(message)))
         return int(self._options["heartbeat"] // 4)
 
     # ---- operator actions
 
     def _draw_members(self, stream: RandomStream) -> list[int]:
-        return [stream.choice(self._world.groups), stream.between(0, 1), stream.between(0, 1 << 20)]
+        return [stream.between(0, 1), stream.between(0, 1 << 20)]
 
-    def _members(self, group: int, add: int, which: int) -> None:
-        """Add a member to a group, or remove one. A member id is never reused."""
+    def _members(self, add: int, which: int) -> None:
+        """Add a member to the group, or remove one. A member id is never reused."""
         world = self._world
-        leader = world.leader(group)
+        leader = world.leader()
         host = world.host(leader)
         if host is None:
             return
-        sids = host.groups[group].peer.acceptor.log.sids
+        sids = host.group.peer.acceptor.log.sids
         timeout = 20 * self._options["election_timeout"]
         if add:
             fresh = [sid for sid in world.sids if sid not in world.started]
@@ -311,7 +308,6 @@ class Nemesis(nemesis.Nemesis):
             world.enter(
                 leader,
                 host.add_member,
-                group,
                 world.member(sid),
                 timeout,
                 lambda error: world.probe(f"added: {error is None}"),
@@ -319,20 +315,18 @@ class Nemesis(nemesis.Nemesis):
         elif len(sids) > max(2, self._options["accept_quorum"] + 1):
             sid = sids[which % len(sids)]
             world.enter(
-                leader, host.remove_member, group, sid, timeout, lambda error: world.probe(f"removed: {error is None}")
+                leader, host.remove_member, sid, timeout, lambda error: world.probe(f"removed: {error is None}")
             )
 
     def _draw_hand_over(self, stream: RandomStream) -> list[int]:
-        return [stream.choice(self._world.groups), stream.between(0, 1 << 20)]
+        return [stream.between(0, 1 << 20)]
 
-    def _hand_over(self, group: int, which: int) -> None:
+    def _hand_over(self, which: int) -> None:
         world = self._world
-        leader = world.leader(group)
+        leader = world.leader()
         host = world.host(leader)
         if host is not None:
-            sids = [sid for sid in host.groups[group].peer.acceptor.log.sids if sid != leader]
+            sids = [sid for sid in host.group.peer.acceptor.log.sids if sid != leader]
             if sids:
                 sid = sids[which % len(sids)]
-                world.enter(
-                    leader, host.hand_over, group, sid, lambda error: world.probe(f"handed over: {error is None}")
-                )
+                world.enter(leader, host.hand_over, sid, lambda error: world.probe(f"handed over: {error is None}"))

@@ -46,14 +46,13 @@ class HeldLease:
 class LeaseHolder:
     """A client that holds one lease after another, with one outstanding request at a time."""
 
-    def __init__(self, world: World, number: int, locks: dict[int, list[HeldLease]]) -> None:
+    def __init__(self, world: World, number: int, locks: list[HeldLease]) -> None:
         self.active = True
         self._world = world
         self._number = number
         self._stream = RandomStream(world.seed, f"holder {number}")
-        self._group = self._stream.choice(world.groups)
-        self._locks = locks[self._group]
-        """The leases that have had the lock, shared by all holders in the group."""
+        self._locks = locks
+        """The leases that have had the lock, shared by all holders."""
         self._leases = 0
         self._lease = self._new_lease()
         self._request: Callable[[KvService, int, int], None] = self._grant
@@ -67,7 +66,7 @@ class LeaseHolder:
     def _new_lease(self) -> HeldLease:
         self._leases += 1
         time_unit = self._world.time_unit // MILLISECOND
-        number = CHOSEN_ELSEWHERE + (self._group << 40) + (self._number << 20) + self._leases
+        number = CHOSEN_ELSEWHERE + (self._number << 20) + self._leases
         ttl = time_unit * self._stream.choice((1, 2, TTL_MAX))
         return HeldLease(number, ttl, self._stream.choice((0, 0, ttl)))
 
@@ -91,7 +90,7 @@ class LeaseHolder:
             return
         now = world.scheduler.now
         self._first = self._first or now
-        sid = self._member or world.leader(self._group) if self._stream.chance(0.9) else 0
+        sid = self._member or world.leader() if self._stream.chance(0.9) else 0
         sid = sid or self._stream.choice(sorted(world.started))
         sid = self._member = world.stranded.get(self._number, sid)
         world.scheduler.after(world.time_unit, self._retry, attempt)
@@ -99,7 +98,7 @@ class LeaseHolder:
 
     def _dispatch(self, sid: int, attempt: int, sent_at: int) -> None:
         """Send the request inside the member's process."""
-        service = self._world.service(sid, self._group)
+        service = self._world.service(sid)
         if service is not None:
             self._request(service, attempt, sent_at)
 
@@ -254,7 +253,7 @@ class LeaseWorkload:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        locks: dict[int, list[HeldLease]] = {group: [] for group in world.groups}
+        locks: list[HeldLease] = []
         self._holders = [LeaseHolder(world, number + 1, locks) for number in range(world.options["holders"])]
 
     def start(self) -> None:
@@ -267,18 +266,17 @@ class LeaseWorkload:
             holder.active = False
 
     def all_expired(self) -> bool:
-        """Return whether every lease and every lock delay has expired at the leaders."""
+        """Return whether every lease and every lock delay has expired at the leader."""
         world = self._world
-        machines = [service.machine for group in world.groups if (service := world.service(world.leader(group), group))]
-        return len(machines) == len(world.groups) and not any(machine.leases or machine.delays for machine in machines)
+        service = world.service(world.leader())
+        return service is not None and not service.machine.leases and not service.machine.delays
 
     def leftover(self) -> str:
         """Describe a key or lock that outlived its lease, or return "" if there is none."""
         world = self._world
-        for group in world.groups:
-            service = world.service(world.leader(group), group)
-            assert service is not None
-            for key, item in service.machine.store.current.items():
-                if key.startswith(HELD) or item.holder:
-                    return f"{key.decode()} of group {group}"
+        service = world.service(world.leader())
+        assert service is not None
+        for key, item in service.machine.store.current.items():
+            if key.startswith(HELD) or item.holder:
+                return key.decode()
         return ""

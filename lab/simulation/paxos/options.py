@@ -36,7 +36,7 @@ def draw(seed: int) -> dict[str, Any]:
     timeout = heartbeat * stream.choice((4, 8))
     return {
         "members": members,
-        "groups": 2 if stream.chance(0.25) else 1,
+        "core_only": stream.chance(0.4),
         # Flexible quorums, for the sizes at which a majority is not the only choice.
         "accept_quorum": stream.choice((0, 0, 2)) if members in (4, 5) else 0,
         "heartbeat": heartbeat,
@@ -64,7 +64,6 @@ def draw(seed: int) -> dict[str, Any]:
         "requests": stream.between(50, 400),
         "faults": stream.between(2, 40),
         "enabled": nemesis.enabled(seed, FAULTS),
-        "core_only": stream.chance(0.4),
         "amnesia": RandomStream(seed, "volumes").choice((*KINDS, *[""] * 7)),
         "schedule": None,
     }
@@ -77,8 +76,8 @@ def _holders(stream: RandomStream) -> int:
 
 def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
     options = swarm.complete(draw, FAULTS, seed, changes)
-    if not all(1 <= options[name] <= 9 for name in ("members", "groups", "sharing")):
-        raise UsageError("simulation options members, groups and sharing: expected 1 to 9")
+    if not all(1 <= options[name] <= 9 for name in ("members", "sharing")):
+        raise UsageError("simulation options members and sharing: expected 1 to 9")
     if options["amnesia"] not in ("", *KINDS):
         raise UsageError(f"simulation option amnesia: expected one of {', '.join(KINDS)}, or nothing")
     return options
@@ -89,7 +88,6 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change = reductions.add
     if options["members"] > 3:
         change("three members", members=3, accept_quorum=0)
-    change("one group", groups=1)
     if options["duration"] > 5 * options["election_timeout"]:
         change("half as long", duration=options["duration"] // 2)
         change("a tenth shorter", duration=options["duration"] * 9 // 10)

@@ -1,4 +1,4 @@
-"""One run of Paxos groups and their store: a phase with faults, a recovery phase, and a check of the history."""
+"""One run of a Paxos group and its store: a phase with faults, a recovery phase, and a check of the history."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -77,19 +77,19 @@ class Run(run.Run[World]):
             self._add_member()
 
     def _quorum(self) -> tuple[int, ...]:
-        """Return a minimal set of members that can make progress in every group.
+        """Return a minimal set of members that can make progress.
 
         The result is () if the membership may have changed, or if one of them may never have received a log. Such a
         member is indistinguishable from one that has lost its disk, so it needs all the others.
         """
         world = self.world
-        if any(len(world.started) != len(world.first) for _ in world.groups) or world.probes.get("fault: members"):
+        if len(world.started) != len(world.first) or world.probes.get("fault: members"):
             return ()
         size = len(world.first)
         accept = self.options["accept_quorum"] or size // 2 + 1
         needed = max(accept, size - accept + 1 if self.options["accept_quorum"] else accept)
         core = tuple(sorted(self._core.shuffled(world.first)[:needed]))
-        return core if all(each.accepted[0] for sid in core for each in world.promises[sid].values()) else ()
+        return core if all(world.promises[sid].accepted[0] for sid in core) else ()
 
     def _recovered(self, up: tuple[int, ...]) -> None:
         """Wait until writes succeed and the members converge, and compare their states."""
@@ -113,7 +113,7 @@ class Run(run.Run[World]):
             self.world.report_violation(f"leases: {leftover} outlives its lease")
 
     def _add_member(self) -> None:
-        """Add a new member to every group, and check that it reaches the same state as the others."""
+        """Add a new member, and check that it reaches the same state as the others."""
         world = self.world
         fresh = [sid for sid in world.sids if sid not in world.started]
         if not fresh or self.options["accept_quorum"]:
@@ -141,17 +141,13 @@ class Run(run.Run[World]):
         host = self.world.host(sid)
         if host is None:
             return f"{sid}: down"
-        groups = [
-            f"{number} leader {group.leader} applied {group.applied} of {group.peer.acceptor.log.last}"
-            for number, group in host.groups.items()
-        ]
-        return f"{sid}: {', '.join(groups)}"
+        group = host.group
+        return f"{sid}: leader {group.leader} applied {group.applied} of {group.peer.acceptor.log.last}"
 
     def _check_history(self) -> None:
         self.world.check_no_absurd_state()
-        for group, seen in self.clients.seen.items():
-            for violation in invariants.violations(self.world.chosen[group], seen):
-                self.world.report_violation(f"history: group {group}: {violation}")
+        for violation in invariants.violations(self.world.chosen, self.clients.seen):
+            self.world.report_violation(f"history: {violation}")
         operations = self.clients.history.operations
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")

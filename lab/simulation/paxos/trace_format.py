@@ -32,17 +32,8 @@ class PaxosReader:
         for frame in self._frames.feed(data):
             if not frame:
                 yield "KeepAlive"
-            for item in wire.items(frame):
-                yield from (text if group == 1 else f"{text} (group {group})" for group, text in _item(*item))
-
-
-def _item(group: int, kind: int, body: bytes) -> list[tuple[int, str]]:
-    """Return the group and the text of each message in an item of a frame."""
-    if kind == wire.HEARTBEATS:
-        return [(group, describe(beat)) for group, beat in wire.unpack_heartbeats(body)]
-    if kind == wire.HEARTBEAT_REPLIES:
-        return [(group, describe(reply)) for group, reply in wire.unpack_heartbeat_replies(body)]
-    return [(group, _OTHER_ITEMS.get(kind) or describe(wire.unpack(kind, body)))]
+            for kind, body in wire.items(frame):
+                yield _OTHER_ITEMS.get(kind) or describe(wire.unpack(kind, body))
 
 
 def paxos_formatters() -> Formatters:

@@ -40,8 +40,8 @@ ROUNDS_MAX = 1 << 40
 """The maximum ballot round at the end of a run. 255 times as many rounds remain."""
 ENTRIES_MAX = 1000
 """The maximum number of unchosen entries in a log at the end of a run."""
-SentMessage = tuple[int, int, Message]
-"""(recipient, group, message)."""
+SentMessage = tuple[int, Message]
+"""(recipient, message)."""
 SPARE_MEMBERS = 4
 """The number of members that can be added during a run."""
 CONFLICT = "stopped by another history"
@@ -49,7 +49,7 @@ CONFLICT = "stopped by another history"
 
 
 class AcceptorPromises:
-    """The state that a member has announced for one group, and must recover after a restart."""
+    """The state that a member has announced, and must recover after a restart."""
 
     def __init__(self) -> None:
         self.promised = 0
@@ -89,11 +89,11 @@ class CheckedService:
         self._sid = sid
 
     def apply(self, index: int, payload: bytes) -> None:
-        self._world.applied(self._sid, self.service.replica.group, index, payload)
+        self._world.applied(self._sid, index, payload)
         self.service.apply(index, payload)
 
     def role_changed(self, leader: int, leading: bool) -> None:
-        self._world.role(self._sid, self.service.replica.group, leader, leading)
+        self._world.role(self._sid, leader, leading)
         self.service.role_changed(leader, leading)
 
     def adopt(self, restorer: Restorer) -> None:
@@ -119,7 +119,6 @@ class HostIncarnation:
             self.sid,
             [world.member(sid) for sid in world.first],
             (world.machines[self.sid].address, PORT),
-            groups=world.groups,
             accept_quorum=options["accept_quorum"],
             heartbeat=options["heartbeat"],
             election_timeout=options["election_timeout"],
@@ -145,9 +144,9 @@ class HostIncarnation:
             lambda reason: world.stopped(self, reason),
             watermark_disk=world.disks[self.sid].watermark,
         )
-        for group in () if world.forgetful else host.groups.values():
-            self._check(group)
-            _Observer(self, group)
+        if not world.forgetful:
+            self._check(host.group)
+            _Observer(self, host.group)
         self.host = host
         host.start()
 
@@ -158,7 +157,7 @@ class HostIncarnation:
     def _check(self, group: Group) -> None:
         """Check that recovery found everything that the member promised."""
         world, acceptor = self.world, group.peer.acceptor
-        promises = world.promises[self.sid][group.group]
+        promises = world.promises[self.sid]
         if acceptor.promised < promises.promised:
             world.report_violation(
                 f"durability: member {self.sid} promised {promises.promised:#x}, but recovers with "
@@ -176,7 +175,7 @@ class HostIncarnation:
                 f"{acceptor.log.last}"
             )
         for index in range(max(acceptor.log.base, promises.chosen - 20) + 1, promises.chosen + 1):
-            known = world.chosen[group.group].get(index)
+            known = world.chosen.get(index)
             if known is not None and acceptor.log.between(index, index)[0].payload != known:
                 world.report_violation(
                     f"durability: member {self.sid} recovers an entry at {index} that was not chosen"
@@ -191,7 +190,7 @@ class _Observer:
 
     def __init__(self, incarnation: HostIncarnation, group: Group) -> None:
         self._incarnation = incarnation
-        self._promises = incarnation.world.promises[incarnation.sid][group.group]
+        self._promises = incarnation.world.promises[incarnation.sid]
         self._group = group
         self._drain, self._persisted, self._serve = group.drain, group.peer.persisted, group.serve
         self._unsynced: list[tuple[int, int]] = [(0, group.peer.acceptor.log.last)]
@@ -206,9 +205,7 @@ class _Observer:
             sniper(drained, self._promises)
         recently_sent = self._incarnation.world.recently_sent.get(self._incarnation.sid)
         if recently_sent is not None:
-            recently_sent += [
-                (to, self._group.group, message) for to, sent in drained.messages.items() for message in sent
-            ]
+            recently_sent += [(to, message) for to, sent in drained.messages.items() for message in sent]
         promises = self._promises
         promised = promises.promised
         if drained.writes:
@@ -248,21 +245,20 @@ class _Observer:
 
 
 class World(Cluster[HostIncarnation, WatermarkedVolumes]):
-    """A cluster whose members host one or more Paxos groups."""
+    """A cluster whose members form a Paxos group."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["election_timeout"])
         self.network.formatters[PORT] = paxos_formatters
-        self.groups = tuple(range(1, options["groups"] + 1))
         self.first = tuple(range(1, options["members"] + 1))
         self.sids = tuple(range(1, options["members"] + SPARE_MEMBERS + 1))
         self.started = set(self.first)
         """The members that exist, running or not."""
-        self.chosen: dict[int, dict[int, bytes]] = {group: {} for group in self.groups}
-        self.newest = dict.fromkeys(self.groups, 0)
-        """For each group, the highest index that any member has applied."""
-        self.leaders: dict[tuple[int, int], int] = {}
-        self.promises = {sid: {group: AcceptorPromises() for group in self.groups} for sid in self.sids}
+        self.chosen: dict[int, bytes] = {}
+        self.newest = 0
+        """The highest index that any member has applied."""
+        self.leaders: dict[int, int] = {}
+        self.promises = {sid: AcceptorPromises() for sid in self.sids}
         self.snipers: dict[int, Callable[[PaxosOutput, AcceptorPromises], None]] = {}
         """For each member, a callback that sees its next writes and messages, to inject a fault at that moment."""
         self.recently_sent: dict[int, deque[SentMessage]] = {}
@@ -316,11 +312,11 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         incarnation = self.incarnations.get(sid)
         return None if incarnation is None else incarnation.host
 
-    def service(self, sid: int, group: int) -> KvService | None:
+    def service(self, sid: int) -> KvService | None:
         host = self.host(sid)
         if host is None:
             return None
-        service = host.groups[group].service
+        service = host.group.service
         assert isinstance(service, CheckedService)
         return service.service
 
@@ -340,112 +336,104 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         self.callers[client] = None
         return Exchange(self, client, self.machines[sid].name, request)
 
-    def leader(self, group: int = 1) -> int:
+    def leader(self) -> int:
         """Return the member that leads with the highest ballot, or 0 if none leads."""
         leading = [
-            (host.groups[group].peer.acceptor.promised, sid)
+            (host.group.peer.acceptor.promised, sid)
             for sid, incarnation in self.incarnations.items()
-            if (host := incarnation.host) is not None and host.groups[group].leading
+            if (host := incarnation.host) is not None and host.group.leading
         ]
         return max(leading, default=(0, 0))[1]
 
     # ---- invariants
 
-    def applied(self, sid: int, group: int, index: int, payload: bytes) -> None:
+    def applied(self, sid: int, index: int, payload: bytes) -> None:
         if self.forgetful:
             return
-        chosen = self.chosen[group]
+        chosen = self.chosen
         known = chosen.get(index)
         if known is None:
             chosen[index] = payload
-            self.newest[group] = max(self.newest[group], index)
+            self.newest = max(self.newest, index)
             self.commits += 1
-            self._check_first_apply(sid, group, index, payload)
+            self._check_first_apply(sid, index, payload)
         elif known != payload:
-            raise InvariantError(
-                f"agreement: member {sid} applies a different entry at {index} of group {group} than the others"
-            )
-        self.note(kinds.COMMIT, sid, f"{group}:{index}")
+            raise InvariantError(f"agreement: member {sid} applies a different entry at {index} than the others")
+        self.note(kinds.COMMIT, sid, f"{index}")
 
-    def _check_first_apply(self, sid: int, group: int, index: int, payload: bytes) -> None:
+    def _check_first_apply(self, sid: int, index: int, payload: bytes) -> None:
         host = self.host(sid)
         if host is None:
             return
-        chosen = self.chosen[group]
-        sids = host.groups[group].peer.acceptor.log.sids
+        chosen = self.chosen
+        sids = host.group.peer.acceptor.log.sids
         holders: set[int] = set()
-        for other, groups in self.promises.items():
-            promises = groups[group]
+        for other, promises in self.promises.items():
             if promises.holds(index, payload):
                 holders.add(other)
                 if all(promises.holds(at, chosen[at]) for at in range(promises.chosen + 1, index) if at in chosen):
                     promises.chosen = max(promises.chosen, index)
-        quorums = host.groups[group].peer.settings.quorums
+        quorums = host.group.peer.settings.quorums
         if all(
             len(holders.intersection(members)) < quorums(len(members))[1]
-            for members in chain([sids], self._members_since(group, index))
+            for members in chain([sids], self._members_since(index))
         ):
             raise InvariantError(
-                f"durability: member {sid} applies {index} of group {group}, which {sorted(holders)} of {sids} have "
-                "on disk"
+                f"durability: member {sid} applies {index}, which {sorted(holders)} of {sids} have on disk"
             )
 
-    def _members_since(self, group: int, index: int) -> Iterator[tuple[int, ...]]:
+    def _members_since(self, index: int) -> Iterator[tuple[int, ...]]:
         """Yield every membership in any member's log since the entry before ``index``. One of them chose the entry."""
         for promises in self.promises.values():
-            acceptor = promises[group].acceptor
+            acceptor = promises.acceptor
             if acceptor is not None:
                 log = acceptor.log
                 for at in range(max(index - 1, log.base), log.last + 1):
                     yield tuple([member.sid for member in log.members_of(at)])
 
-    def role(self, sid: int, group: int, leader: int, leading: bool) -> None:
+    def role(self, sid: int, leader: int, leading: bool) -> None:
         host = self.host(sid)
-        self.note(
-            kinds.ROLE, sid, f"group {group}: {'leads' if leading else f'follows {leader}' if leader else 'looks'}"
-        )
+        self.note(kinds.ROLE, sid, f"{'leads' if leading else f'follows {leader}' if leader else 'looks'}")
         if leading and host is not None and not self.forgetful:
             self.probe("leads")
-            ballot = host.groups[group].peer.acceptor.promised
-            other = self.leaders.setdefault((group, ballot), sid)
+            ballot = host.group.peer.acceptor.promised
+            other = self.leaders.setdefault(ballot, sid)
             if other != sid:
-                raise InvariantError(f"leadership: members {other} and {sid} lead group {group} in ballot {ballot:#x}")
-            self._check_no_other_lease(sid, group, ballot)
+                raise InvariantError(f"leadership: members {other} and {sid} lead in ballot {ballot:#x}")
+            self._check_no_other_lease(sid, ballot)
 
-    def _check_no_other_lease(self, sid: int, group: int, ballot: int) -> None:
+    def _check_no_other_lease(self, sid: int, ballot: int) -> None:
         for other, incarnation in self.incarnations.items():
-            leader = (
-                incarnation.host.groups[group].peer.leader if incarnation.host is not None and other != sid else None
-            )
+            leader = incarnation.host.group.peer.leader if incarnation.host is not None and other != sid else None
             if (
                 self.options["lease"]
                 and leader is not None
                 and leader.ballot < ballot
                 and leader.leased(incarnation.env.now())
             ):
-                raise InvariantError(f"leases: member {sid} leads group {group} while member {other} still has a lease")
+                raise InvariantError(f"leases: member {sid} leads while member {other} still has a lease")
 
     # ---- the checker's own reads
 
-    def check_read(self, sid: int, group: int, first: bool = False) -> None:
+    def check_read(self, sid: int, first: bool = False) -> None:
         """Read at this member, and check that the result is not stale. ``first`` is as for ``enter``."""
         incarnation = self.incarnations.get(sid)
         if incarnation is not None:
-            self.enter(sid, self._check_read, incarnation, group, self.newest[group], first=first)
+            self.enter(sid, self._check_read, incarnation, self.newest, first=first)
 
-    def _check_read(self, incarnation: HostIncarnation, group: int, newest: int) -> None:
+    def _check_read(self, incarnation: HostIncarnation, newest: int) -> None:
         if incarnation.host is not None:
-            service = incarnation.host.groups[group].service
+            service = incarnation.host.group.service
             assert isinstance(service, CheckedService)
-            service.service.read(lambda ready: self._on_checked_read(incarnation, group, newest, ready))
+            service.service.read(lambda ready: self._on_checked_read(incarnation, newest, ready))
 
-    def _on_checked_read(self, incarnation: HostIncarnation, group: int, newest: int, ready: bool) -> None:
+    def _on_checked_read(self, incarnation: HostIncarnation, newest: int, ready: bool) -> None:
         assert incarnation.host is not None
         self.probe(f"spied: {ready}")
-        applied = incarnation.host.groups[group].applied
+        applied = incarnation.host.group.applied
         if ready and applied < newest:
             raise InvariantError(
-                f"reads: member {incarnation.sid} serves a read of group {group} at index {applied}, but {newest} "
+                f"reads: member {incarnation.sid} serves a read at index {applied}, but {newest} "
                 "was applied before the request"
             )
 
@@ -454,45 +442,37 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
     def check_no_absurd_state(self) -> None:
         """Check that forged messages left no number on any disk that correct members cannot continue from."""
         for sid, incarnation in self.incarnations.items():
-            for number, group in incarnation.host.groups.items() if incarnation.host is not None else ():
-                acceptor = group.peer.acceptor
-                if round_of(acceptor.promised) > ROUNDS_MAX or acceptor.log.last > self.newest[number] + ENTRIES_MAX:
+            if incarnation.host is not None:
+                acceptor = incarnation.host.group.peer.acceptor
+                if round_of(acceptor.promised) > ROUNDS_MAX or acceptor.log.last > self.newest + ENTRIES_MAX:
                     self.report_violation(
                         f"lies: member {sid} has promised {acceptor.promised:#x} and holds {acceptor.log.last} entries"
                     )
 
     def converged(self, sids: tuple[int, ...]) -> bool:
-        """Return whether every group has a leader, and its members among ``sids`` have applied the whole log."""
-        for group in self.groups:
-            leader = self.host(self.leader(group))
-            if leader is None:
+        """Return whether there is a leader, and its members among ``sids`` have applied the whole log."""
+        leader = self.host(self.leader())
+        if leader is None:
+            return False
+        log = leader.group.peer.acceptor.log
+        for sid in log.sids:
+            if sid not in sids:
+                continue
+            host = self.host(sid)
+            if host is None or host.group.applied != leader.group.applied or log.last != log.decided:
                 return False
-            log = leader.groups[group].peer.acceptor.log
-            for sid in log.sids:
-                if sid not in sids:
-                    continue
-                host = self.host(sid)
-                if (
-                    host is None
-                    or host.groups[group].applied != leader.groups[group].applied
-                    or log.last != log.decided
-                ):
-                    return False
         return True
 
     def compare_states(self, sids: tuple[int, ...]) -> None:
         """Check that members that applied the same entries have the same state."""
-        for group in self.groups:
-            leader = self.service(self.leader(group), group)
-            assert leader is not None
-            for sid in sids:
-                service = self.service(sid, group)
-                if service is None or service.replica.applied != leader.replica.applied:
-                    continue
-                if digest_of(service.machine) != digest_of(leader.machine):
-                    self.report_violation(
-                        f"state agreement: members {sid} and {self.leader(group)} differ in group {group}"
-                    )
+        leader = self.service(self.leader())
+        assert leader is not None
+        for sid in sids:
+            service = self.service(sid)
+            if service is None or service.replica.applied != leader.replica.applied:
+                continue
+            if digest_of(service.machine) != digest_of(leader.machine):
+                self.report_violation(f"state agreement: members {sid} and {self.leader()} differ")
 
 
 def _noop() -> None:

@@ -26,7 +26,6 @@ def draw(seed: int) -> dict[str, Any]:
     return {
         **store.draw(seed),
         "members": stream.choice((1, 3, 3, 3, 3, 3, 3, 5)),
-        "groups": 1,
         "accept_quorum": 0,
         "heartbeat": 150 * MILLISECOND,
         "election_timeout": 500 * MILLISECOND,
@@ -49,7 +48,7 @@ def draw(seed: int) -> dict[str, Any]:
 
 def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
     options = swarm.complete(draw, FAULTS, seed, changes)
-    if options["groups"] != 1 or not 1 <= options["members"] <= 9 or options["ttl"] < SECOND or not options["requests"]:
+    if not 1 <= options["members"] <= 9 or options["ttl"] < SECOND or not options["requests"]:
         raise UsageError(
             "simulation options: expected groups 1, members from 1 to 9, ttl from 1 s, and requests above 0"
         )

@@ -74,7 +74,7 @@ class MemberProcess(store.HostIncarnation):
         """Start the store member, and add what ``node.store`` adds to it."""
         super().begin()
         world, env, sid = self.world, self.env, self.sid
-        host, service = self.host, world.service(sid, 1)
+        host, service = self.host, world.service(sid)
         assert host is not None
         assert service is not None
         machines = {one: world.machines[one] for one in world.first}
@@ -150,10 +150,10 @@ class World(store.World):
             for responded in process.requests.values():
                 self.scheduler.after(0, responded, None)
 
-    def applied(self, sid: int, group: int, index: int, payload: bytes) -> None:
-        if index not in self.chosen[group]:
+    def applied(self, sid: int, index: int, payload: bytes) -> None:
+        if index not in self.chosen:
             self.on_chosen(payload)
-        super().applied(sid, group, index, payload)
+        super().applied(sid, index, payload)
 
     def request(
         self, sid: int, line: str, body: object, responded: Responded, received: Callable[[], None] = lambda: None

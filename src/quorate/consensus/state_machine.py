@@ -1,6 +1,6 @@
 """The interface between a replicated service and the group that replicates it.
 
-A *group* is one replicated log with its members; a process may host many. The host calls the service's
+A *group* is one replicated log with its members. The host calls the service's
 :class:`StateMachine`, and the service calls its :class:`LogReplica`. All calls are made on one thread, and do not
 overlap.
 
@@ -18,9 +18,6 @@ from quorate.consensus.terms import TermHistory
 
 class LogReplica(Protocol):
     """This member's copy of a group's log, as the service uses it."""
-
-    @property
-    def group(self) -> int: ...
 
     @property
     def leader(self) -> int:
@@ -109,6 +106,6 @@ class StateMachine(Protocol):
 
 
 class ServiceFactory(Protocol):
-    """Creates the empty service of one group."""
+    """Creates the empty service of a group."""
 
     def __call__(self, env: Environment, replica: LogReplica) -> StateMachine: ...

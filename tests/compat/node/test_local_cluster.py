@@ -322,7 +322,7 @@ def test_controllers_follow_new_ports_after_a_snapshot(shell: Shell) -> None:
     shell.output("topic", "produce", "orders", "kept")
 
     def snapshots() -> bool:
-        found = [list(folder.glob(f"kafka/{number}/data/*/quorate/groups/1/snapshot-*")) for number in (1, 2)]
+        found = [list(folder.glob(f"kafka/{number}/data/*/quorate/snapshots/snapshot-*")) for number in (1, 2)]
         return all(found)
 
     wait_until(snapshots, TIMEOUT_S, "both controllers have a snapshot")
@@ -340,7 +340,7 @@ def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
 
         def snapshots() -> bool:
             store.put("large", bytes(1 << 18))
-            return all(list(folder.glob(f"kv/{number}/data/groups/1/snapshot-*[0-9]")) for number in (1, 2))
+            return all(list(folder.glob(f"kv/{number}/data/snapshots/snapshot-*[0-9]")) for number in (1, 2))
 
         wait_until(snapshots, TIMEOUT_S, "both members have a snapshot")
     shell.output("down")

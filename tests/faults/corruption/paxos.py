@@ -17,7 +17,7 @@ _WATERMARK = "quorate.watermark"
 class PaxosService(Service):
     @abstractmethod
     def paxos_folder(self) -> Path:
-        """Return the folder of ``DAMAGED`` that holds ``journal`` and ``groups``."""
+        """Return the folder of ``DAMAGED`` that holds ``journal`` and ``snapshots``."""
 
     @abstractmethod
     def fill(self) -> None:
@@ -27,7 +27,7 @@ class PaxosService(Service):
         return sorted(self.paxos_folder().glob("journal/*"))
 
     def _snapshots(self) -> list[Path]:
-        return sorted(self.paxos_folder().glob("groups/*/snapshot-*"))
+        return sorted(self.paxos_folder().glob("snapshots/snapshot-*"))
 
     def file(self, name: str) -> Path:
         if name in _SEGMENTS:
@@ -37,7 +37,7 @@ class PaxosService(Service):
     def records(self, log: Path) -> list[int]:
         data, offsets = log.read_bytes() + bytes(4), [16]
         while length := struct.unpack_from(">I", data, offsets[-1])[0]:
-            offsets.append(offsets[-1] + 22 + length)
+            offsets.append(offsets[-1] + 18 + length)
         return offsets
 
     def prepare(self) -> None:
@@ -80,13 +80,12 @@ NO_SEGMENT = r"journal/\w{8} is (not )?a journal"
 SHORT = SEGMENT + "the journal ends here"
 SNAPSHOT = r"snapshot-\w{16}: offset \d+: "
 NO_SNAPSHOT = r"snapshot-\w{16} is (not )?a snapshot"
-MISSING = r"groups/1: offset 0: no snapshot covers the trimmed entries"
-RECORD_FIELDS = {"length": 3, "group": 7, "kind": 8, "durable": 12, "body CRC": 16, "header CRC": 20, "body": 28}
+MISSING = r"snapshots: offset 0: no snapshot covers the trimmed entries"
+RECORD_FIELDS = {"length": 3, "kind": 4, "durable": 8, "body CRC": 12, "header CRC": 16, "body": 24}
 SNAPSHOT_FIELDS = {
-    "group": 15,
-    "index": 23,
-    "members' length": 27,
-    "members": 32,
+    "index": 19,
+    "members' length": 23,
+    "members": 28,
     "piece": -12,
     "end": -5,
     "end CRC": -1,
@@ -138,8 +137,8 @@ MATRIX: Matrix = {
     ("snapshot", "truncate to nothing"): (cut(0), REFUSES, SNAPSHOT),
     ("snapshot", "delete"): (remove, REFUSES, MISSING),
     ("snapshot", "old copy"): (first_snapshot, REFUSES, SNAPSHOT),
-    ("groups", "delete"): (remove, REFUSES, MISSING),
-    ("groups", "old copy"): (old_copy("first snapshot"), REFUSES, MISSING),
+    ("snapshots", "delete"): (remove, REFUSES, MISSING),
+    ("snapshots", "old copy"): (old_copy("first snapshot"), REFUSES, MISSING),
     (_WATERMARK, "flip"): (flip(30), SERVES, "watermark: offset 0: "),
     (_WATERMARK, "truncate"): (cut(30), SERVES, "watermark: offset 0: "),
     (_WATERMARK, "delete"): (remove, SERVES, ""),

@@ -39,7 +39,6 @@ from quorate.sentinel.protocol.resp import command as resp
 
 GUEST = 9
 """No cluster has a member with this ID or a higher one."""
-GROUP = 1
 NESTED = "[" * 2000
 ADMINISTRATION = (
     "ALTER",
@@ -222,8 +221,8 @@ def peer_frames(random: Random, guest: int, to: int) -> list[bytes]:
         ReadRequest(index()),
         ReadReply(index(), index()),
     ]
-    found = [peers.frame(peers.pack(random.choice((GROUP, GROUP, 7)), each)) for each in random.choices(messages, k=3)]
-    found.append(peers.frame(peers.pack_heartbeats([(GROUP, Heartbeat(own, index(), index()))])))
+    found = [peers.frame(peers.pack(each)) for each in random.choices(messages, k=3)]
+    found.append(peers.frame(peers.pack(Heartbeat(own, index(), index()))))
     return found
 
 

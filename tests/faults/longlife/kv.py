@@ -104,7 +104,7 @@ class Store(Workload):
         self.observe_expiry("lock delay expiry", delayed)
         assert self.client.get("held") is not None, "a lease with heartbeats has expired"
         data = self.folder / "kv" / "1" / "data"
-        self.observe_files("snapshot", "snapshot removal", data, "groups/*/snapshot-*")
+        self.observe_files("snapshot", "snapshot removal", data, "snapshots/snapshot-*")
         self.observe_files("journal roll", "journal trimming", data, "journal/*")
         if number % 4 == 0:
             self._observe_metrics()

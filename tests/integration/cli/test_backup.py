@@ -219,11 +219,11 @@ def test_incomplete_zookeeper_backup_is_rejected(tmp_path: Path) -> None:
 
 
 def test_incomplete_kv_backup_is_rejected(tmp_path: Path) -> None:
-    (tmp_path / "backup/groups/1").mkdir(parents=True)
+    (tmp_path / "backup/snapshots").mkdir(parents=True)
     file = tmp_path / "1.toml"
     file.write_text(KvCluster(tmp_path, 1, started=False).configuration(1, False))
-    assert "groups/1 has no snapshot" in quorate("restore", "kv", file, tmp_path / "backup", status=2)
-    assert not (tmp_path / "kv/1/data/groups").exists()
+    assert "snapshots has no snapshot" in quorate("restore", "kv", file, tmp_path / "backup", status=2)
+    assert not (tmp_path / "kv/1/data/snapshots").exists()
 
 
 def test_a_data_folder_may_be_relative_and_new(tmp_path: Path) -> None:

@@ -81,8 +81,7 @@ def _disable_timeouts(host: Host) -> None:
     """Let the member take no silence for a failure. Peers and links have their own copies of the election timeout."""
     hour = 3_600_000 * MILLISECOND
     host.links._idle_timeout = lambda sid: hour  # type: ignore[method-assign]  # ``_idle`` also delays dialling
-    for group in host.groups.values():
-        group.peer._election_timeout = group.peer.settings.election_timeout = hour
+    host.group.peer._election_timeout = host.group.peer.settings.election_timeout = hour
 
 
 class Hosts:
@@ -91,12 +90,10 @@ class Hosts:
         folder: Path,
         size: int,
         *,
-        groups: tuple[int, ...] = (1,),
         limits: Limits | None = None,
         segment: int = 64 << 10,
     ) -> None:
         self.folder = folder
-        self.groups = groups
         self.limits = limits
         self.segment = segment
         self.ports = dict(enumerate(free_ports(size + 2), 1))
@@ -118,7 +115,6 @@ class Hosts:
             sid,
             self.members,
             ("127.0.0.1", self.ports[sid]),
-            groups=self.groups,
             heartbeat=20 * MILLISECOND,
             election_timeout=200 * MILLISECOND,
             limits=self.limits,
@@ -136,7 +132,7 @@ class Hosts:
         """Return the leader, and make sure that a busy machine cannot depose it, even after more members start."""
 
         def is_undisputed() -> bool:
-            peers = [host.groups[1].peer for host in self.hosts.values()]
+            peers = [host.group.peer for host in self.hosts.values()]
             ballot = max(peer.acceptor.promised for peer in peers)
             return self.leading() != 0 and all(
                 peer.following == ballot if peer.leader is None else peer.leader.ballot == ballot for peer in peers
@@ -158,8 +154,8 @@ class Hosts:
             self.stop(sid)
         self.env.close()
 
-    def service(self, sid: int, group: int = 1) -> RecordingService:
-        service = self.hosts[sid].groups[group].service
+    def service(self, sid: int) -> RecordingService:
+        service = self.hosts[sid].group.service
         assert isinstance(service, RecordingService)
         return service
 
@@ -169,41 +165,41 @@ class Hosts:
                 assert not self.failures, self.failures
                 await asyncio.sleep(0.005)
 
-    def leading(self, group: int = 1) -> int:
-        return next((sid for sid, host in self.hosts.items() if host.groups[group].leading), 0)
+    def leading(self) -> int:
+        return next((sid for sid, host in self.hosts.items() if host.group.leading), 0)
 
-    async def leader(self, group: int = 1) -> Host:
-        await self.until(lambda: self.leading(group) != 0)
-        return self.hosts[self.leading(group)]
+    async def leader(self) -> Host:
+        await self.until(lambda: self.leading() != 0)
+        return self.hosts[self.leading()]
 
-    async def propose(self, *values: str, group: int = 1) -> None:
+    async def propose(self, *values: str) -> None:
         """Propose the values until a leader has applied them, each exactly once.
 
         A leader has every value chosen before its term, so after a leader change only the missing values are proposed
         again.
         """
         while True:
-            host = await self.leader(group)
-            sid, service = host.settings.sid, self.service(host.settings.sid, group)
+            host = await self.leader()
+            sid, service = host.settings.sid, self.service(host.settings.sid)
             missing = [value for value in values if value not in service.values]
             if not missing:
                 return
             for value in missing:
-                host.groups[group].propose(value.encode())
+                host.group.propose(value.encode())
             await self.until(
                 # lambda defaults
-                lambda sid=sid, service=service: values[-1] in service.values or self.leading(group) != sid  # type: ignore[misc]
+                lambda sid=sid, service=service: values[-1] in service.values or self.leading() != sid  # type: ignore[misc]
             )
 
-    async def change(self, sid: int, wanted: bool, group: int = 1) -> QuorateError | None:
+    async def change(self, sid: int, wanted: bool) -> QuorateError | None:
         """Add or remove a member. Retry after a leader change, and return the final result."""
         while True:
-            host = await self.leader(group)
+            host = await self.leader()
             results: list[QuorateError | None] = []
             if wanted:
-                host.add_member(group, self.member(sid), 10_000 * MILLISECOND, results.append)
+                host.add_member(self.member(sid), 10_000 * MILLISECOND, results.append)
             else:
-                host.remove_member(group, sid, 10_000 * MILLISECOND, results.append)
+                host.remove_member(sid, 10_000 * MILLISECOND, results.append)
             await self.until(lambda results=results: bool(results))  # type: ignore[misc]  # lambda default
-            if results[0] is None or host.groups[group].leading:
+            if results[0] is None or host.group.leading:
                 return results[0]

@@ -53,29 +53,12 @@ def test_reads_succeed_on_all_members_after_leader_failure(tmp_path: Path) -> No
                 service = hosts.service(sid)
                 while service.reads.get("now") != "ready":
                     service.reads.clear()
-                    host.groups[1].read("now")
+                    host.group.read("now")
                     # lambda default
                     await hosts.until(lambda service=service: "now" in service.reads)  # type: ignore[misc]
                 assert service.values == ["a", "b"]
-                host.groups[1].read("lately", staleness=60 * 10**9)
+                host.group.read("lately", staleness=60 * 10**9)
                 assert service.reads["lately"] == "ready", "a stale read does not contact the leader"
-        finally:
-            hosts.close()
-
-    run(work())
-
-
-def test_many_groups_share_a_journal_and_connections(tmp_path: Path) -> None:
-    async def work() -> None:
-        groups = tuple(range(1, 21))
-        hosts = Hosts(tmp_path, 3, groups=groups)
-        try:
-            for sid in (1, 2, 3):
-                hosts.start(sid)
-            await asyncio.gather(*[hosts.propose(f"{group}", group=group) for group in groups])
-            await hosts.until(
-                lambda: all(hosts.service(sid, group).values == [str(group)] for sid in (1, 2, 3) for group in groups)
-            )
         finally:
             hosts.close()
 
@@ -96,7 +79,7 @@ def test_lagging_member_catches_up_by_snapshot(tmp_path: Path) -> None:
                 await hosts.propose(*values[at : at + 20])
             leader = await hosts.leader()
             # The entries that the member lacks are only in the leader's snapshot.
-            await hosts.until(lambda: leader.groups[1].peer.acceptor.log.base > 1)
+            await hosts.until(lambda: leader.group.peer.acceptor.log.base > 1)
             hosts.start(away)
             await hosts.until(lambda: hosts.service(away).values == ["first", *values])
             await hosts.propose("last")
@@ -134,18 +117,18 @@ def test_snapshot_is_retained_during_transfer(
             for at in range(0, 300, 20):
                 await hosts.propose(*[f"{number:04d}" + "x" * 50 for number in range(at, at + 20)])
             leader = await hosts.keep_leader()
-            group = leader.groups[1]
+            group = leader.group
             serve = snapshot_transfer.serve
             requested_indices: set[int] = set()
             withheld: list[list[bytes] | StorageError] = []
 
-            def serving(disk: Disk, number: int, body: bytes, size: int, base: int, done: Chunk) -> tuple[int, int]:
+            def serving(disk: Disk, body: bytes, size: int, base: int, done: Chunk) -> tuple[int, int]:
                 """Withhold the third chunk until newer snapshots exist."""
                 index, offset = snapshot_transfer.REQUEST.unpack(body)
                 if requested_indices or offset >= 2 * size:  # A slow member repeats its earlier requests.
                     requested_indices.add(index)
                 withhold = requested_indices and len(made) <= 3
-                return serve(disk, number, body, size, base, withheld.append if withhold else done)
+                return serve(disk, body, size, base, withheld.append if withhold else done)
 
             made: set[int] = set()
             monkeypatch.setattr(snapshot_transfer, "serve", serving)
@@ -158,9 +141,9 @@ def test_snapshot_is_retained_during_transfer(
             while len(made) <= 3:
                 more += 20
                 await hosts.propose(*[f"more {number}" for number in range(more - 20, more)])
-                made.update(snapshots.indices(leader.snapshot_disk, 1))
+                made.update(snapshots.indices(leader.snapshot_disk))
             assert isinstance(withheld[0], list)
-            leader.send_item(away, 1, wire.SNAPSHOT_CHUNK, withheld[0])
+            leader.send_item(away, wire.SNAPSHOT_CHUNK, withheld[0])
             await hosts.until(lambda: len(hosts.service(away).values) > 300)
             await hosts.propose("last")
             await hosts.until(lambda: hosts.service(away).values[-1] == "last")
@@ -171,7 +154,7 @@ def test_snapshot_is_retained_during_transfer(
             await hosts.until(lambda: group.peer.acceptor.log.base >= max(made) - 10)
             for number in range(60):
                 await hosts.propose(f"later {number}")
-            await hosts.until(lambda: len(snapshots.indices(leader.snapshot_disk, 1)) == 1)
+            await hosts.until(lambda: len(snapshots.indices(leader.snapshot_disk)) == 1)
         finally:
             hosts.close()
 
@@ -209,7 +192,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path) -> None:
             await hosts.until(
                 lambda: all(hosts.service(sid).values[-2:] == ["without it", "after a restart"] for sid in rest)
             )
-            assert [member.sid for member in hosts.hosts[rest[0]].groups[1].peer.members] == rest
+            assert [member.sid for member in hosts.hosts[rest[0]].group.peer.members] == rest
         finally:
             hosts.close()
 
@@ -227,7 +210,7 @@ def test_leadership_transfer(tmp_path: Path) -> None:
             leader = await hosts.keep_leader()
             target = next(sid for sid in (1, 2, 3) if sid != leader.settings.sid)
             results: list[QuorateError | None] = []
-            leader.hand_over(1, target, results.append)
+            leader.hand_over(target, results.append)
             await hosts.until(lambda: hosts.leading() == target and bool(results))
             assert results == [None]
             await hosts.propose("b")

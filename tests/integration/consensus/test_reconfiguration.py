@@ -21,7 +21,7 @@ def run(work: Coroutine[None, None, None]) -> None:
 async def hand_over(hosts: Hosts, sid: int) -> None:
     leader = await hosts.leader()
     results: list[QuorateError | None] = []
-    leader.hand_over(1, sid, results.append)
+    leader.hand_over(sid, results.append)
     await hosts.until(lambda: bool(results) and hosts.leading() == sid)
     assert results == [None]
 
@@ -58,7 +58,7 @@ def test_member_is_added_under_continuous_writes(tmp_path: Path) -> None:
         try:
             for sid in (1, 2, 3):
                 hosts.start(sid)
-            group = (await hosts.leader()).groups[1]
+            group = (await hosts.leader()).group
             writing = True
 
             drain, peer = group.drain, group.peer
@@ -83,7 +83,7 @@ def test_member_is_added_under_continuous_writes(tmp_path: Path) -> None:
 
 async def add(hosts: Hosts, member: PaxosMember, timeout_ms: int) -> QuorateError | None:
     results: list[QuorateError | None] = []
-    (await hosts.leader()).add_member(1, member, timeout_ms * MILLISECOND, results.append)
+    (await hosts.leader()).add_member(member, timeout_ms * MILLISECOND, results.append)
     await hosts.until(lambda: bool(results))
     return results[0]
 
@@ -103,7 +103,7 @@ def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
                 "the same cluster name and "
                 f"the addresses peer 127.0.0.1:{hosts.ports[4]}"
             )
-            sids = (await hosts.leader()).groups[1].peer.acceptor.log.sids
+            sids = (await hosts.leader()).group.peer.acceptor.log.sids
             assert sids == (1, 2, 3), "the membership is unchanged"
             hosts.start(4)
             assert await hosts.change(4, True) is None
@@ -134,7 +134,7 @@ def test_duplicate_change_waits_and_conflicting_change_fails(tmp_path: Path) -> 
             results: dict[str, QuorateError | None] = {}
 
             def request(name: str, member: PaxosMember) -> None:
-                leader.add_member(1, member, 10_000 * MILLISECOND, lambda error: results.update({name: error}))
+                leader.add_member(member, 10_000 * MILLISECOND, lambda error: results.update({name: error}))
 
             request("first", hosts.member(4))
             request("again", hosts.member(4))

@@ -14,7 +14,7 @@ def test_unfinished_files_are_removed(tmp_path: Path) -> None:
         data = tmp_path / "kv" / "1" / "data"
         newest = max((data / "journal").iterdir())
         empty_segment = newest.with_name(f"{int(newest.name, 16) + 1:08x}")
-        unfinished = [data / "groups" / "1" / name for name in ("writing", "coming")]
+        unfinished = [data / "snapshots" / name for name in ("writing", "coming")]
         for path in (empty_segment, *unfinished):
             path.touch()
         cluster.start(1)

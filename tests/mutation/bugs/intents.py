@@ -110,6 +110,16 @@ _BUSY: Final = {
     "requests": 40,
     "duration": 3000 * MILLISECOND,
 }
+_CONTENDED: Final = {
+    **_BUSY,
+    "faults": 0,
+    "read_only": 0.0,
+    "single": 0.5,
+    "die_rate": 0.0,
+    "sleep_rate": 0.0,
+    "late_rate": 0.0,
+}
+"""Many writes meet an intent, because nothing interrupts the processes."""
 _DYING: Final = {**_BUSY, "die_rate": 0.2, "timeout": 300 * MILLISECOND}
 _LATE: Final = {
     **_DYING,
@@ -159,7 +169,7 @@ BUGS: Final = Catalog(
         "reads-not-locked",
         "Keys that were read are not locked after the prepare.",
         Patch(Intent, "__init__", _lock_only_writes),
-        options=_BUSY,
+        options=_CONTENDED,
     ),
     _bug(
         "writes-not-locked",
@@ -171,7 +181,7 @@ BUGS: Final = Catalog(
         "quick-way-unlocked",
         "The fast path for single puts ignores locks.",
         Patch(KvStateMachine, "_commit_one", _put_ignoring_locks),
-        options={**_BUSY, "single": 0.5},
+        options=_CONTENDED,
     ),
     _bug(
         "finished-twice",
@@ -201,7 +211,7 @@ BUGS: Final = Catalog(
         "readers-drop-out",
         "A branch without writes leaves the transaction when it votes.",
         Patch(Kv, "prepare", _readers_drop_out),
-        options=_BUSY,
+        options=_CONTENDED,
     ),
 )
 

@@ -152,12 +152,12 @@ def _read_by_old_heartbeat(self: PaxosLeader, now: int, key: Hashable) -> None:
     self._release_reads()
 
 
-def _pack_in_pieces(self: Journal, group: int, write: Write, pieces: list[bytes]) -> None:
+def _pack_in_pieces(self: Journal, write: Write, pieces: list[bytes]) -> None:
     if isinstance(write, AdoptLog) and write.entries:
-        _pack(self, group, AdoptLog(write.ballot, write.first, (), write.token), pieces)
-        _pack(self, group, AppendLog(write.entries, write.token), pieces)
+        _pack(self, AdoptLog(write.ballot, write.first, (), write.token), pieces)
+        _pack(self, AppendLog(write.entries, write.token), pieces)
     else:
-        _pack(self, group, write, pieces)
+        _pack(self, write, pieces)
 
 
 def _apply_unchosen(self: Acceptor, sender: int, message: Accept) -> None:
@@ -281,11 +281,10 @@ def _same_term_id(self: Host, ballot: int, voters: tuple[int, ...]) -> bytes:
 _recover = Journal.recover
 
 
-def _recover_without_decided(self: Journal, watermark: bytes = b"") -> tuple[dict[int, GroupLog], list[str]]:
-    logs, notes = _recover(self, watermark)
-    for log in logs.values():
-        log.decided = 0
-    return logs, notes
+def _recover_without_decided(self: Journal, watermark: bytes = b"") -> tuple[GroupLog, list[str]]:
+    log, notes = _recover(self, watermark)
+    log.decided = 0
+    return log, notes
 
 
 _bug = partial(Bug, SIMULATION)

@@ -116,7 +116,7 @@ def test_leader_change_delays_requests_without_errors(store: VirtualConsul) -> N
     (one, _) = [sid for sid in MEMBERS if sid != old]
     store.world.kill(old, powered=True)
     # The member is running.
-    store.until(lambda: store.world.service(one, 1).leader == 0, "the follower notices that the leader is gone")  # type: ignore[union-attr]
+    store.until(lambda: store.world.service(one).leader == 0, "the follower notices that the leader is gone")  # type: ignore[union-attr]
     requests = [
         ("GET", "/v1/kv/key"),
         ("GET", "/v1/kv/key?consistent"),

@@ -11,7 +11,7 @@ def test_read_only_transaction_does_not_write_to_the_log() -> None:
     with VirtualConsul() as store:
         store.request(1, "PUT", "/v1/kv/a", "old")
         store.advance(1)
-        leader = store.world.service(store.world.leader(), 1)
+        leader = store.world.service(store.world.leader())
         assert leader is not None
         before = leader.replica.applied
         for sid in MEMBERS:

@@ -104,7 +104,7 @@ def test_history_is_not_searched_from_one_end() -> None:
 def test_service_finishes_catch_up_and_compaction_in_the_background() -> None:
     with VirtualConsul() as cluster:
         leader = cluster.world.leader()
-        service = cluster.world.service(leader, 1)
+        service = cluster.world.service(leader)
         assert service is not None
         store = service.machine.store
         readers = [Reader(b"k", b"l", store.revision) for _ in range(3)]
@@ -145,7 +145,7 @@ def test_restarted_members_apply_their_log_in_slices(restarted: str, monkeypatch
         monkeypatch.setattr(Group, "handle", checked)
         for sid in sids:
             cluster.start(sid)
-        stores = [service.machine.store for sid in sids if (service := world.service(sid, 1)) is not None]
+        stores = [service.machine.store for sid in sids if (service := world.service(sid)) is not None]
         assert [len(store.current) for store in stores] == [0] * len(sids)
         cluster.until(lambda: all(len(store.current) == 10 for store in stores), "all keys are back", 60)
         cluster.until(lambda: world.leader() != 0, "a leader is elected", 60)
@@ -167,7 +167,7 @@ def test_follower_gets_missed_entries_in_small_frames(monkeypatch: pytest.Monkey
         for number in range(10):
             cluster.request(world.leader(), "PUT", f"/v1/kv/k{number}", "x" * 100_000)
         cluster.start(follower)
-        service = world.service(follower, 1)
+        service = world.service(follower)
         assert service is not None
         cluster.until(lambda: len(service.machine.store.current) == 10, "the follower has caught up", 60)
     assert max(sizes) < 300_000
@@ -184,11 +184,11 @@ def test_snapshot_is_adopted_between_two_pieces_of_the_log(monkeypatch: pytest.M
         for number in range(10):
             cluster.request(leader, "PUT", f"/v1/kv/k{number}", "x" * 100_000)
         cluster.start(follower)
-        ahead, host, service = world.host(leader), world.host(follower), world.service(follower, 1)
+        ahead, host, service = world.host(leader), world.host(follower), world.service(follower)
         assert ahead is not None
         assert host is not None
         assert service is not None
-        source, group = ahead.groups[1], host.groups[1]
+        source, group = ahead.group, host.group
         restorer = service.restorer()
         for piece in source.service.snapshot():
             restorer.feed(piece)
@@ -213,7 +213,7 @@ def test_link_stays_up_while_a_former_follower_downloads_a_snapshot(monkeypatch:
         world = cluster.world
         leader = world.leader()
         follower = next(sid for sid in MEMBERS if sid != leader)
-        service = world.service(follower, 1)
+        service = world.service(follower)
         assert service is not None
         cluster.advance(1)
         cluster.cut_off(follower)
@@ -278,7 +278,7 @@ def test_replaced_store_is_freed_in_steps_after_its_snapshot_is_written() -> Non
     with VirtualConsul() as cluster:
         world = cluster.world
         follower = next(sid for sid in MEMBERS if sid != world.leader())
-        service = world.service(follower, 1)
+        service = world.service(follower)
         assert service is not None
         cluster.advance(1)
         large, original = Restorer(), Restorer()

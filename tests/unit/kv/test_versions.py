@@ -20,7 +20,7 @@ def test_write_of_kind_3_is_rejected_in_a_request_and_in_the_log() -> None:
     with VirtualConsul() as cluster:
         leader = cluster.world.leader()
         assert cluster.request(leader, "PUT", "/v1/kv/key", b"value").status == 200
-        service = cluster.world.service(leader, 1)
+        service = cluster.world.service(leader)
         assert service is not None
         with pytest.raises(StorageError, match=f"entry 7 in the log has {reason}"):
             service.apply(7, command)
@@ -33,6 +33,6 @@ def test_write_is_not_forwarded_to_a_leader_that_rejects_the_version(monkeypatch
     with VirtualConsul() as cluster:
         follower = next(sid for sid in MEMBERS if sid != cluster.world.leader())
         assert cluster.request(follower, "PUT", "/v1/kv/key", b"value").status == 500
-        leader = cluster.world.service(cluster.world.leader(), 1)
+        leader = cluster.world.service(cluster.world.leader())
         assert leader is not None
         assert not leader.machine.store.current

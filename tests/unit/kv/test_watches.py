@@ -123,7 +123,7 @@ def test_idle_watch_receives_progress_notifications() -> None:
 def test_change_compacted_in_same_entry_is_reported_as_compaction() -> None:
     with VirtualConsul() as cluster:
         leader = cluster.world.leader()
-        service = cluster.world.service(leader, 1)
+        service = cluster.world.service(leader)
         assert service is not None
         revision = service.machine.store.revision
         reader = Reader(b"", b"", revision)

@@ -1,7 +1,7 @@
 """``quorate backup``: saves the state of a running ensemble or store to a directory.
 
 A backup has the layout of a member's data directory: ``version-2/snapshot.<zxid>`` or
-``groups/<group>/snapshot-<index>``, with checksums. It contains every write that was acknowledged before the command
+``snapshots/snapshot-<index>``, with checksums. It contains every write that was acknowledged before the command
 started.
 """
 

@@ -8,7 +8,7 @@ The core, without I/O:
 - ``leader``: phase 1, the phase 2 pipeline, choosing entries, and reads;
 - ``peer``: one member (acceptor, leader, elections and timeouts), which implements ``consensus.contract``.
 
-Around it, ``host`` drives all ``group`` objects of a process, ``journal`` and ``snapshots`` store their state, and
+Around it, ``host`` drives a member's ``group``, ``journal`` and ``snapshots`` store its state, and
 ``links``, ``handshake`` and ``wire`` connect the members.
 
 Sources: Lamport, "The Part-Time Parliament" (1998) and "Paxos Made Simple" (2001); Haridi et al., "A Faster, More

@@ -1,4 +1,4 @@
-"""One Paxos group of a process: its core, its service, snapshots and membership changes. ``host`` drives it."""
+"""A member's part of its Paxos group: its core, its service, snapshots and membership changes. ``host`` drives it."""
 
 import logging
 from collections import deque
@@ -88,19 +88,19 @@ class GroupHost(Protocol):
     def name_of(self, sid: int) -> str:
         """Return the name of a member in messages."""
 
-    def touch(self, group: "Group") -> None:
+    def touch(self) -> None:
         """Mark the group as having output, and schedule a drain."""
 
-    def send_item(self, sid: int, group: int, kind: int, body: list[bytes]) -> None: ...
+    def send_item(self, sid: int, kind: int, body: list[bytes]) -> None: ...
 
-    def in_conflict(self, sid: int, group: "Group", theirs: TermHistory) -> bool:
+    def in_conflict(self, sid: int, theirs: TermHistory) -> bool:
         """Return whether member ``sid`` has another history than the group, and if so, stop talking to it."""
 
     def failed(self, reason: str) -> None:
         """Stop this member."""
 
     def role_changed(self) -> None:
-        """Report that a group's leader has changed or is unknown."""
+        """Report that the leader has changed or is unknown."""
 
 
 class _Reads:
@@ -117,8 +117,7 @@ class Group:
     service: StateMachine
     peer: PaxosPeer
 
-    def __init__(self, owner: GroupHost, number: int, limits: Limits, folder: str) -> None:
-        self.group = number
+    def __init__(self, owner: GroupHost, limits: Limits, folder: str) -> None:
         self.applied = 0
         self.leader = 0
         self._owner = owner
@@ -162,14 +161,14 @@ class Group:
 
     def propose(self, payload: bytes) -> None:
         self.peer.propose(payload)
-        self._owner.touch(self)
+        self._owner.touch()
 
     def read(self, key: Hashable, staleness: int = 0) -> None:
         if staleness and 0 <= self._owner.env.now() - staleness <= self._fresh_at:
             self.service.read_ready(key)
             return
         self._queued_reads.append(key)
-        self._owner.touch(self)
+        self._owner.touch()
 
     # ---- calls from the host
 
@@ -230,7 +229,7 @@ class Group:
         if self._unapplied:
             self._apply(everything=False)
         if self._unapplied:
-            self._owner.touch(self)
+            self._owner.touch()
         elif self._elected is not None:
             elected, self._elected = self._elected, None
             self._change_role(elected)
@@ -268,11 +267,11 @@ class Group:
         self.leader = role.leader
         self._leading = role.ready
         if role.ready:
-            log.info("group %d: leading, ballot %s", self.group, format_ballot(role.ballot))
+            log.info("leading, ballot %s", format_ballot(role.ballot))
         elif role.leader:
-            log.info("group %d: member %d leads, ballot %s", self.group, role.leader, format_ballot(role.ballot))
+            log.info("member %d leads, ballot %s", role.leader, format_ballot(role.ballot))
         else:
-            log.info("group %d: no leader", self.group)
+            log.info("no leader")
         if not role.ready and self._reconfiguration is not None:
             self._advance_reconfiguration()  # a removed leader steps down once its removal is chosen
             self._end_reconfiguration(
@@ -308,7 +307,6 @@ class Group:
         self._writer = snapshots.Writer(
             owner.env,
             owner.snapshot_disk,
-            self.group,
             index,
             members,
             self.service.snapshot(),
@@ -348,7 +346,7 @@ class Group:
 
     def serve(self, sid: int, body: bytes) -> None:
         """Send the snapshot chunk that member ``sid`` requests. Raises RemoteProtocolError."""
-        self.read_snapshot(sid, body, lambda chunk: self._owner.send_item(sid, self.group, wire.SNAPSHOT_CHUNK, chunk))
+        self.read_snapshot(sid, body, lambda chunk: self._owner.send_item(sid, wire.SNAPSHOT_CHUNK, chunk))
 
     def read_snapshot(self, sid: int, body: bytes, callback: Callable[[list[bytes]], None]) -> None:
         """Read the chunk that the request ``body`` names (see ``snapshot_transfer``), and pass it to ``callback``.
@@ -364,7 +362,7 @@ class Group:
 
         disk, base = self._owner.snapshot_disk, self.peer.acceptor.log.base
         try:
-            index, size = snapshot_transfer.serve(disk, self.group, body, self._limits.chunk_bytes, base, done)
+            index, size = snapshot_transfer.serve(disk, body, self._limits.chunk_bytes, base, done)
         except StorageError as error:
             done(error)
             return
@@ -389,7 +387,7 @@ class Group:
         base = min([base, *self._held()])
         if base > self.peer.acceptor.log.base:
             self.peer.trim(base)
-            self._owner.touch(self)
+            self._owner.touch()
 
     def _lagging(self, event: Lagging) -> None:
         download = self._download
@@ -398,11 +396,10 @@ class Group:
             return
         if download is not None:
             download.end()
-        log.info("group %d: fetching a snapshot from member %d", self.group, event.source)
+        log.info("fetching a snapshot from member %d", event.source)
         owner = self._owner
         self._download = snapshot_transfer.SnapshotDownload(
             owner.snapshot_disk,
-            self.group,
             event.source,
             self._request,
             self._downloaded,
@@ -413,7 +410,7 @@ class Group:
     def _request(self, source: int, body: bytes) -> None:
         assert self._download is not None
         self._download.request_time = self._owner.env.now()
-        self._owner.send_item(source, self.group, wire.SNAPSHOT_REQUEST, [body])
+        self._owner.send_item(source, wire.SNAPSHOT_REQUEST, [body])
 
     def chunk(self, sender: int, body: bytes) -> None:
         """Handle a received snapshot chunk. Raises RemoteProtocolError."""
@@ -429,7 +426,7 @@ class Group:
         env, disk = self._owner.env, self._owner.snapshot_disk
         restorer = self.service.restorer()
         try:
-            reader = snapshots.Reader(disk, path, self.group, self._folder)
+            reader = snapshots.Reader(disk, path, self._folder)
             Bounds(env.wall_ms()).check_index(reader.index)
             steps = reader.feed(restorer)
         except (CorruptionError, RemoteProtocolError, UsageError) as error:
@@ -439,7 +436,7 @@ class Group:
             self._owner.failed(f"the disk failed: {error}")
             return
         assert self._download is not None
-        if self._owner.in_conflict(self._download.source, self, TermHistory(reader.terms, reader.index)):
+        if self._owner.in_conflict(self._download.source, TermHistory(reader.terms, reader.index)):
             self._download = None
             return
 
@@ -448,7 +445,7 @@ class Group:
             try:
                 next(steps)
             except StopIteration:
-                snapshots.install(disk, self.group, reader.index, path, self._held(), installed)
+                snapshots.install(disk, reader.index, path, self._held(), installed)
             except CorruptionError as error:
                 self._rejected(error)
             except StorageError as error:
@@ -465,10 +462,10 @@ class Group:
         env.call_soon(step)
 
     def _rejected(self, error: QuorateError) -> None:
-        log.error("group %d: cannot use the downloaded snapshot: %s", self.group, error)
+        log.error("cannot use the downloaded snapshot: %s", error)
         self._download = None
         self.peer.resync()
-        self._owner.touch(self)
+        self._owner.touch()
 
     def _adopt_snapshot(self, index: int, members: Members, terms: Terms, restorer: Restorer) -> None:
         self._download = None
@@ -477,16 +474,16 @@ class Group:
             # This member caught up in the meantime, but the leader may have more entries by now.
             self._apply(everything=True)  # The log may now be trimmed up to the snapshot.
             self.peer.resync()
-            self._owner.touch(self)
+            self._owner.touch()
             return
-        log.info("group %d: caught up to %d from a snapshot", self.group, index)
+        log.info("caught up to %d from a snapshot", index)
         self._unapplied.clear()
         self.service.adopt(restorer)
         self.applied = index
         self._log_bytes = 0
         self.peer.installed(index, members, terms)
         self._release()
-        self._owner.touch(self)
+        self._owner.touch()
 
     # ---- membership
 
@@ -498,9 +495,7 @@ class Group:
         log_, now = self.peer.acceptor.log, self._owner.env.now()
         existing = next((found for found in log_.members if found.sid == member.sid), None)
         if not self.leading:
-            callback(
-                LocalProtocolError(f"this member does not lead group {self.group}; {self.leader or 'no member'} does")
-            )
+            callback(LocalProtocolError(f"this member does not lead; {self.leader or 'no member'} does"))
         elif self._reconfiguration is not None:
             if self._reconfiguration.same(member, adding):
                 self._reconfiguration.renew(now, timeout, callback)
@@ -514,7 +509,7 @@ class Group:
             self._reconfiguration = Reconfiguration(member, adding, now, timeout, callback)
             if adding:
                 self.peer.add_learner(member.sid)
-            self._owner.touch(self)
+            self._owner.touch()
 
     def membership(self) -> tuple[int, bool]:
         """Return a value that changes whenever the membership changes or becomes chosen."""
@@ -555,7 +550,7 @@ class Group:
             self._end_reconfiguration(error)
             return
         reconfiguration.proposed = True
-        self._owner.touch(self)
+        self._owner.touch()
 
     def _end_reconfiguration(self, error: QuorateError | None) -> None:
         reconfiguration, self._reconfiguration = self._reconfiguration, None
@@ -572,7 +567,7 @@ class Group:
             callback(error)
             return
         self._pending_hand_over = (sid, callback)
-        self._owner.touch(self)
+        self._owner.touch()
 
     # ---- time
 
@@ -588,12 +583,12 @@ class Group:
         if download is not None and now - download.request_time >= timeout:
             download.request()
         if self._reconfiguration is not None:
-            self._owner.touch(self)
+            self._owner.touch()
 
     def _log_wait(self) -> None:
         if missing := ", ".join(map(self._owner.name_of, self._waiting_for)):
             log.log(
                 logging.WARNING if self.peer.acceptor.accepted else logging.INFO,
-                "group %d: waiting for %s, because a member with an empty log cannot know what it has acknowledged",
-                *(self.group, missing),
+                "waiting for %s, because a member with an empty log cannot know what it has acknowledged",
+                missing,
             )

@@ -1,10 +1,10 @@
-"""The driver of all Paxos groups in a process. The groups share one journal, one timer and one connection per member.
+"""The driver of a member of a Paxos group: its journal, its timer, and one connection to each other member.
 
 Events (received bytes, timers, completed writes, calls from services) only update state and schedule a drain. The drain
-runs once for all events in all groups, with one write and one fsync of the journal, one frame to each member, and one
-flush of each service.
+runs once for all events, with one write and one fsync of the journal, one frame to each member, and one
+flush of the service.
 
-Each connection begins with the history of every group. Members whose histories are in conflict exchange nothing else,
+Each connection begins with the member's history. Members whose histories are in conflict exchange nothing else,
 and one of them may have to stop (docs/decisions/0045).
 """
 
@@ -25,7 +25,7 @@ from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.members import PEER, Members, PaxosMember
 from quorate.consensus.paxos.message_format import describe
-from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, StoreDecided, Write
+from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, StoreDecided, Write
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
@@ -34,7 +34,7 @@ from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.terms import Term, TermHistory, Terms
 from quorate.consensus.watermark import DELAY, Watermark
-from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
+from quorate.errors import CorruptionError, RemoteProtocolError
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ REJOINED = "quorate.rejoined"
 _FRAME_BYTES = 128 << 10
 """A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
-"""The number of journal segments above which the groups that pin the oldest one take a snapshot."""
+"""The number of journal segments above which a snapshot is taken to release the oldest one."""
 _GRACE_TIMEOUTS = 10
 """The number of election timeouts for which a new group waits for all its members."""
 
@@ -58,7 +58,6 @@ class HostSettings:
         listen: tuple[str, int],
         *,
         cluster: str = "quorate",
-        groups: Sequence[int] = (1,),
         accept_quorum: int = 0,
         heartbeat: int = 0,
         election_timeout: int = ELECTION_TIMEOUT,
@@ -78,11 +77,10 @@ class HostSettings:
 
         Args:
             sid: This member's id.
-            members: The initial members of every group. If this member is not listed, it is to be added later, and it
+            members: The initial members of the group. If this member is not listed, it is to be added later, and it
                 dials the listed members.
             listen: The (host, port) for connections from other members.
             cluster: The cluster's name. Members compare its hash in the handshake.
-            groups: The numbers of the groups.
             accept_quorum: The size of phase-2 quorums, or 0 for majorities.
             heartbeat: The interval between the leader's heartbeats in nanoseconds, or 0 for the default.
             election_timeout: The minimum silence of the leader before an election, in nanoseconds.
@@ -90,7 +88,7 @@ class HostSettings:
             clock_error: The maximum drift of a clock, in parts per million.
             eager: If true, connection events also start elections (see ``PaxosSettings``).
             eager_first: If true, they start at least the first election.
-            limits: The snapshot limits of each group, or None for the defaults.
+            limits: The snapshot limits, or None for the defaults.
             segment: The size in bytes beyond which a new journal segment starts.
             preallocate: The step in bytes by which journal files grow; 0 disables preallocation.
             folder: The prefix of file names in messages.
@@ -103,7 +101,6 @@ class HostSettings:
         self._overrides = {member.sid: member for member in members if override_addresses}
         self.listen = listen
         self.cluster = int.from_bytes(blake2b(cluster.encode(), digest_size=8).digest())
-        self.groups = tuple(groups)
         self.accept_quorum = accept_quorum
         self.heartbeat = heartbeat or default_heartbeat(election_timeout, lease)
         self.election_timeout = election_timeout
@@ -143,7 +140,7 @@ class HostSettings:
 
 
 class Host(Driver):
-    """The driver of a process's groups. It implements ``links.Receiver`` and ``group.GroupHost``.
+    """The driver of a member. It implements ``links.Receiver`` and ``group.GroupHost``.
 
     The constructor recovers from disk, and raises CorruptionError, StorageError or UsageError. ``failed(reason)`` is
     called when this member must stop. ``snapshot_disk`` may be the journal's disk, but a second Disk on the same
@@ -162,36 +159,33 @@ class Host(Driver):
         *,
         watermark_disk: Disk | None = None,
     ) -> None:
-        """Recover the groups from disk.
+        """Recover the group from disk.
 
         Args:
             env: The clock, timers and network.
             journal_disk: The disk for the journal.
             snapshot_disk: The disk for the snapshots.
             settings: The settings of this member.
-            factory: Creates the empty service of each group.
+            factory: Creates the empty service.
             failed: Called with the reason when this member must stop.
-            role_changed: Called when a group's leader changes or becomes unknown.
+            role_changed: Called when the leader changes or becomes unknown.
             watermark_disk: The disk for the journal's watermark, by default ``snapshot_disk``.
         """
         super().__init__(env, failed)
         self._role_changed = role_changed
         self.snapshot_disk = snapshot_disk
         self.settings = settings
-        self._dirty: dict[int, Group] = {}
         self._cleaned = self._written(lambda: None)
         self._connected: dict[int, None] = {}
         self.conflicts: dict[int, bool] = {}
         """The connected members with another history, each with whether it may keep running."""
-        self._decided: dict[int, int] = {}
-        """The decided index of each group at the last drain."""
-        self._unstored: dict[int, int] = {}
-        """Those that are not in the journal yet. They go with the next write, or alone at ``_store_at``."""
+        self._unstored = False
+        """True if the decided index is not in the journal yet. It goes with the next write, or at ``_store_at``."""
         self._store_at = NEVER
         self._addresses: dict[int, tuple[str, int]] = {}
         self._changes = ChangeRouter(self.send_item)
-        self._memberships: dict[int, tuple[int, bool]] = {}
-        """The membership of each group when the addresses were last refreshed."""
+        self._membership: tuple[int, bool] | None = None
+        """The membership when the addresses were last refreshed."""
         self.journal = Journal(
             journal_disk, segment=settings.segment, preallocate=settings.preallocate, folder=settings.folder
         )
@@ -200,32 +194,32 @@ class Host(Driver):
         )
         self._watermark = Watermark(env, watermark_disk or snapshot_disk, settings.sid, settings.folder)
         self._marked = self._watermark.read()
-        logs, notes = self.journal.recover(self._marked)
+        found, notes = self.journal.recover(self._marked)
         for note in notes:
             log.warning("%s", note)
-        self.groups: dict[int, Group] = {}
-        for number in settings.groups:
-            self.groups[number] = self._recover(number, logs.get(number, GroupLog()), factory, journal_disk)
+        self.group = self._recover(found, factory, journal_disk)
+        self._decided = self.group.peer.acceptor.log.decided
+        """The decided index at the last drain."""
 
-    def _recover(self, number: int, found: GroupLog, factory: ServiceFactory, journal_disk: Disk) -> Group:
+    def _recover(self, found: GroupLog, factory: ServiceFactory, journal_disk: Disk) -> Group:
         settings, disk = self.settings, self.snapshot_disk
-        group = Group(self, number, settings.limits, settings.folder)
+        group = Group(self, settings.limits, settings.folder)
         group.service = factory(self.env, group)
         index, members, terms = self._restore(group)
         if index < found.base:
             raise CorruptionError(
-                settings.folder + snapshots.folder_of(number),
+                settings.folder + snapshots.FOLDER,
                 0,
                 f"no snapshot covers the trimmed entries up to {found.base}",
             )
         # A snapshot can be durable before the journal has the chosen entries that it covers. The journal may then hold
         # other entries at those indices, so the log starts after the snapshot.
         entries = found.entries[index - found.base :]
-        snapshots.clean(disk, number, self._cleaned)
+        snapshots.clean(disk, self._cleaned)
         if index > found.base:
             # The snapshot may exist only in the page cache. The journal's own disk syncs it, before any further write.
-            journal_disk.submit(snapshots.sync(number, index), self._cleaned)
-            self.journal.write([(number, Install(index, 0))], self._cleaned)
+            journal_disk.submit(snapshots.sync(index), self._cleaned)
+            self.journal.write([Install(index, 0)], self._cleaned)
         group.peer = PaxosPeer(
             settings.core_settings(),
             self.env.now(),
@@ -240,7 +234,6 @@ class Host(Driver):
             new_term=self._new_term,
         )
         group.peer.rejoins = journal_disk.exists(REJOINED)
-        self._decided[number] = group.peer.acceptor.log.decided
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
 
@@ -249,11 +242,11 @@ class Host(Driver):
 
     def _restore(self, group: Group) -> tuple[int, Members, Terms]:
         """Load the newest snapshot, if there is one. Return its index, members and terms."""
-        available = snapshots.indices(self.snapshot_disk, group.group)
+        available = snapshots.indices(self.snapshot_disk)
         if not available:
             return 0, (), ()
-        path = snapshots.path_of(group.group, available[-1])
-        reader = snapshots.Reader(self.snapshot_disk, path, group.group, self.settings.folder)
+        path = snapshots.path_of(available[-1])
+        reader = snapshots.Reader(self.snapshot_disk, path, self.settings.folder)
         if reader.index != available[-1]:
             raise CorruptionError(
                 self.settings.folder + path,
@@ -279,12 +272,11 @@ class Host(Driver):
         self.journal.remove_old(self._cleaned)
         self.links.begin()
         self._refresh_addresses()
-        for group in self.groups.values():
-            self.touch(group)
+        self.touch()
 
     def stop(self) -> None:
         if self._unstored and not self._stopped:
-            self._write([], [])
+            self._write([])
         super().stop()
         self.links.close()
         self._watermark.flush()
@@ -294,96 +286,74 @@ class Host(Driver):
 
     # ---- the drain
 
-    def touch(self, group: Group) -> None:
-        self._dirty[group.group] = group
+    def touch(self) -> None:
         self.schedule()
 
     def _carry_out(self) -> None:
-        dirty, self._dirty = self._dirty, {}
-        drained = [(group, group.drain()) for group in dirty.values()]
-        writes = [(group.group, write) for group, found in drained for write in found.writes]
-        for number, group in dirty.items():
-            decided = group.peer.acceptor.log.decided
-            if decided != self._decided[number]:
-                self._decided[number] = self._unstored[number] = decided
-        if writes:
-            self._write(writes, [(group, found.writes[-1].token) for group, found in drained if found.writes])
+        group = self.group
+        found = group.drain()
+        decided = group.peer.acceptor.log.decided
+        if decided != self._decided:
+            self._decided, self._unstored = decided, True
+        if found.writes:
+            self._write(found.writes)
         elif self._unstored and self._store_at == NEVER:
             self._store_at = self.env.now() + DELAY
-        self._send(drained)
-        moved = False
-        for group, found in drained:
-            group.handle(found.events)
-            moved = moved or group.membership() != self._memberships.get(group.group)
-        if moved:
+        self._send(found)
+        group.handle(found.events)
+        if group.membership() != self._membership:
             self._refresh_addresses()
 
-    def _write(self, writes: list[tuple[int, Write]], tokens: list[tuple[Group, int]]) -> None:
-        installs = any(isinstance(write, Install) for _, write in writes)
-        writes += [(number, StoreDecided(index)) for number, index in self._unstored.items()]
-        self._unstored, self._store_at = {}, NEVER
+    def _write(self, writes: Sequence[Write]) -> None:
+        """Write the core's ``writes`` to the journal, followed by the decided index if that has changed."""
+        decided = [StoreDecided(self._decided)] if self._unstored else []
+        self._unstored, self._store_at = False, NEVER
 
         def written() -> None:
             self._watermark.advance(self.journal.watermark, self._cleaned)
-            now = self.env.now()
-            for group, token in tokens:
-                group.peer.tick(now)
-                group.peer.persisted(token)
-                self.touch(group)
-            if installs:
+            if writes:
+                self.group.peer.tick(self.env.now())
+                self.group.peer.persisted(writes[-1].token)
+                self.touch()
+            if any(isinstance(write, Install) for write in writes):
                 self.journal.remove_old(self._cleaned)
-            if self.journal.segments > _SEGMENTS:
-                for number in self.journal.oldest_needed_by():
-                    if number in self.groups:
-                        self.groups[number].make_room()
+            if self.journal.segments > _SEGMENTS and self.journal.needs_oldest:
+                self.group.make_room()
 
-        self.journal.write(writes, self._written(written))
+        self.journal.write([*writes, *decided], self._written(written))
 
-    def _send(self, drained: list[tuple[Group, PaxosOutput]]) -> None:
-        frames: dict[int, list[bytes]] = {}
-        beats: dict[int, list[tuple[int, Heartbeat]]] = {}
-        replies: dict[int, list[tuple[int, HeartbeatReply]]] = {}
+    def _send(self, found: PaxosOutput) -> None:
         packed: dict[int, list[bytes]] = {}
         debug = log.isEnabledFor(logging.DEBUG)
-        for group, found in drained:
-            for sid, messages in found.messages.items():
-                for message in messages:
-                    if isinstance(message, Heartbeat):
-                        beats.setdefault(sid, []).append((group.group, message))
-                        continue
-                    if isinstance(message, HeartbeatReply):
-                        replies.setdefault(sid, []).append((group.group, message))
-                        continue
-                    if debug:
-                        log.debug("group %d: to member %d: %s", group.group, sid, describe(message))
-                    # A message for several members is packed only once.
-                    pieces = packed.get(id(message))
-                    if pieces is None:
-                        pieces = packed[id(message)] = wire.pack(group.group, message)
-                    frames.setdefault(sid, []).extend(pieces)
-                    if len(messages) > 1 and sum(map(len, pieces)) >= _FRAME_BYTES:
-                        self.links.send(sid, wire.frame(frames.pop(sid)))
-        for sid, rows in beats.items():
-            frames.setdefault(sid, []).extend(wire.pack_heartbeats(rows))
-        for sid, reply_rows in replies.items():
-            frames.setdefault(sid, []).extend(wire.pack_heartbeat_replies(reply_rows))
-        for sid, pieces in frames.items():
-            self.links.send(sid, wire.frame(pieces))
+        for sid, messages in found.messages.items():
+            frame: list[bytes] = []
+            for message in messages:
+                if debug and not isinstance(message, Heartbeat | HeartbeatReply):
+                    log.debug("to member %d: %s", sid, describe(message))
+                # A message for several members is packed only once.
+                pieces = packed.get(id(message))
+                if pieces is None:
+                    pieces = packed[id(message)] = wire.pack(message)
+                frame += pieces
+                if len(messages) > 1 and sum(map(len, pieces)) >= _FRAME_BYTES:
+                    self.links.send(sid, wire.frame(frame))
+                    frame = []
+            if frame:
+                self.links.send(sid, wire.frame(frame))
 
-    def send_item(self, sid: int, group: int, kind: int, body: list[bytes]) -> None:
-        self.links.send(sid, wire.frame(wire.pack_item(group, kind, body)))
+    def send_item(self, sid: int, kind: int, body: list[bytes]) -> None:
+        self.links.send(sid, wire.frame(wire.pack_item(kind, body)))
 
     # ---- time
 
     def _deadlines(self) -> Iterable[int]:
-        return [self._store_at, *[group.peer.deadline() for group in self.groups.values()]]
+        return [self._store_at, self.group.peer.deadline()]
 
     def _tick(self, now: int) -> None:
         if self._store_at != NEVER and now >= self._store_at and not self._stopped:
-            self._write([], [])
-        for group in self.groups.values():
-            group.tick(now, 4 * self.settings.election_timeout)
-            self.touch(group)
+            self._write([])
+        self.group.tick(now, 4 * self.settings.election_timeout)
+        self.touch()
 
     # ---- links
 
@@ -393,23 +363,19 @@ class Host(Driver):
 
     def link_up(self, sid: int) -> None:
         self._connected[sid] = None
-        self._send_histories(sid)
-        now = self.env.now()
-        for group in self.groups.values():
-            group.peer.tick(now)
-            group.peer.connected(sid)
-            group.reconnected(sid)
-            self.touch(group)
+        self._send_history(sid)
+        self.group.peer.tick(self.env.now())
+        self.group.peer.connected(sid)
+        self.group.reconnected(sid)
+        self.touch()
 
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)
         self.conflicts.pop(sid, None)
         self._changes.lost(sid)
-        now = self.env.now()
-        for group in self.groups.values():
-            group.peer.tick(now)
-            group.peer.disconnected(sid)
-            self.touch(group)
+        self.group.peer.tick(self.env.now())
+        self.group.peer.disconnected(sid)
+        self.touch()
 
     def received(self, sid: int, frame: bytes) -> None:
         if self._stopped or sid in self.conflicts:
@@ -423,69 +389,54 @@ class Host(Driver):
 
     def _received(self, sid: int, frame: bytes) -> None:
         now, bounds = self.env.now(), Bounds(self.env.wall_ms())
-        for number, kind, body in wire.items(frame):
-            if kind == wire.HEARTBEATS:
-                for of, beat in wire.unpack_heartbeats(body):
-                    self._deliver(now, sid, of, beat, bounds)
-            elif kind == wire.HEARTBEAT_REPLIES:
-                for of, reply in wire.unpack_heartbeat_replies(body):
-                    self._deliver(now, sid, of, reply, bounds)
-            elif kind == wire.SNAPSHOT_REQUEST:
-                if number in self.groups:
-                    self.groups[number].serve(sid, body)
+        group = self.group
+        for kind, body in wire.items(frame):
+            if kind == wire.SNAPSHOT_REQUEST:
+                group.serve(sid, body)
             elif kind == wire.SNAPSHOT_CHUNK:
-                if number in self.groups:
-                    self.groups[number].chunk(sid, body)
+                group.chunk(sid, body)
             elif kind == wire.CHANGE:
-                if number in self.groups:
-                    self._changes.handle_request(sid, self.groups[number], body)
-                    self._refresh_addresses()
+                self._changes.handle_request(sid, group, body)
+                self._refresh_addresses()
             elif kind == wire.CHANGED:
                 self._changes.handle_response(sid, body)
             elif kind == wire.HISTORY:
-                if number in self.groups and self.in_conflict(sid, self.groups[number], TermHistory.unpack(body)):
+                if self.in_conflict(sid, TermHistory.unpack(body)):
                     return
             else:
-                self._deliver(now, sid, number, wire.unpack(kind, body), bounds)
-
-    def _deliver(self, now: int, sid: int, number: int, message: Message, bounds: Bounds) -> None:
-        group = self.groups.get(number)
-        if group is not None:  # messages for a group that this member does not have yet are ignored
-            group.check(validation.check(message, sid, self.settings.sid, bounds))
-            group.peer.tick(now)
-            group.peer.receive(sid, message)
-            self.touch(group)
+                message = wire.unpack(kind, body)
+                group.check(validation.check(message, sid, self.settings.sid, bounds))
+                group.peer.tick(now)
+                group.peer.receive(sid, message)
+                self.touch()
 
     # ---- histories
 
     def name_of(self, sid: int) -> str:
         return f"member {sid}"
 
-    def _send_histories(self, sid: int) -> None:
-        pieces: list[bytes] = []
-        for number, group in self.groups.items():
-            pieces += wire.pack_item(number, wire.HISTORY, [group.peer.acceptor.log.history.pack()])
-        self.links.send(sid, wire.frame(pieces))
+    def _send_history(self, sid: int) -> None:
+        self.send_item(sid, wire.HISTORY, [self.group.peer.acceptor.log.history.pack()])
 
-    def in_conflict(self, sid: int, group: Group, theirs: TermHistory) -> bool:
-        entries = group.peer.acceptor.log
+    def in_conflict(self, sid: int, theirs: TermHistory) -> bool:
+        entries = self.group.peer.acceptor.log
         ours, sids = entries.history, entries.sids
         fork = ours.fork(theirs)
         if not fork or not self.linked(sid):
             return fork > 0
-        self._send_histories(sid)  # Ours may have grown into the conflict since the connection began.
+        self._send_history(sid)  # Ours may have grown into the conflict since the connection began.
         self.link_down(sid)
         self.conflicts[sid] = theirs.has_heard(self.settings.sid, fork)
         left = sum(not self.conflicts.get(member) for member in sids)
         name = self.name_of(sid)
         problem = (
-            f"{self.settings.folder}{snapshots.folder_of(group.group)}: the log has two histories from entry {fork} on:"
+            f"{self.settings.folder}{snapshots.FOLDER}: the log has two histories from entry {fork} on:"
             f" {ours.describe(fork)} here, and {theirs.describe(fork)} on {name}"
         )
         remedy = f"Mount the right volumes, or run `{self.settings.rejoin}` on each member whose history you give up"
         if (sid in sids or self.conflicts[sid]) and not ours.has_heard(sid, fork):
             self.failed(f"{problem}. This one was made without {name}, and may lack acknowledged writes. {remedy}")
-        elif sids and left < max(group.peer.settings.quorums(len(sids))):
+        elif sids and left < max(self.group.peer.settings.quorums(len(sids))):
             self.failed(f"{problem}. This one has no quorum. {remedy}")
         else:
             log.error("%s, which is left out. %s", problem, remedy)
@@ -500,14 +451,14 @@ class Host(Driver):
         known: dict[int, PaxosMember] = {}
         if self.settings.sid not in [member.sid for member in self.settings.members]:
             known.update((member.sid, member) for member in self.settings.members)
-        for group in self.groups.values():
-            self._memberships[group.group] = group.membership()
-            entries = group.peer.acceptor.log
-            for member in (*entries.members_of(entries.decided), *group.peer.members):
-                known[member.sid] = member
-            learner = group.learner()
-            if learner is not None:
-                known[learner.sid] = learner
+        group = self.group
+        self._membership = group.membership()
+        entries = group.peer.acceptor.log
+        for member in (*entries.members_of(entries.decided), *group.peer.members):
+            known[member.sid] = member
+        learner = group.learner()
+        if learner is not None:
+            known[learner.sid] = learner
         addresses: dict[int, tuple[str, int]] = {}
         for sid, member in known.items():
             address = self.settings.resolve(member).addresses.get(PEER, "")
@@ -517,21 +468,18 @@ class Host(Driver):
             self._addresses = addresses
             self.links.set_addresses(addresses)
 
-    def add_member(self, group: int, member: PaxosMember, timeout: int, callback: ChangeCallback) -> None:
-        """Request that the leader add a member to a group. The member has ``timeout`` nanoseconds to catch up first."""
-        self._change(group, ChangeRequest(ADD, member, timeout), callback)
+    def add_member(self, member: PaxosMember, timeout: int, callback: ChangeCallback) -> None:
+        """Request that the leader add a member. The member has ``timeout`` nanoseconds to catch up first."""
+        self._change(ChangeRequest(ADD, member, timeout), callback)
 
-    def remove_member(self, group: int, sid: int, timeout: int, callback: ChangeCallback) -> None:
-        """Request that the leader remove a member from a group."""
-        self._change(group, ChangeRequest(REMOVE, PaxosMember(sid, {}), timeout), callback)
+    def remove_member(self, sid: int, timeout: int, callback: ChangeCallback) -> None:
+        """Request that the leader remove a member."""
+        self._change(ChangeRequest(REMOVE, PaxosMember(sid, {}), timeout), callback)
 
-    def hand_over(self, group: int, sid: int, callback: ChangeCallback) -> None:
-        """Request that the leader of a group transfer its leadership to member ``sid``."""
-        self._change(group, ChangeRequest(LEAD, PaxosMember(sid, {}), 0), callback)
+    def hand_over(self, sid: int, callback: ChangeCallback) -> None:
+        """Request that the leader transfer its leadership to member ``sid``."""
+        self._change(ChangeRequest(LEAD, PaxosMember(sid, {}), 0), callback)
 
-    def _change(self, group: int, change: ChangeRequest, callback: ChangeCallback) -> None:
-        if group not in self.groups:
-            callback(UsageError(f"there is no group {group} on this member"))
-            return
-        self._changes.submit(self.groups[group], self.linked, change, callback)
+    def _change(self, change: ChangeRequest, callback: ChangeCallback) -> None:
+        self._changes.submit(self.group, self.linked, change, callback)
         self._refresh_addresses()

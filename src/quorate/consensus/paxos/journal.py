@@ -1,8 +1,8 @@
-"""The write-ahead log. All groups of a process share it, so that one fsync covers them all.
+"""The write-ahead log.
 
 The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16-byte header, followed by records:
 
-    u32 body length, u32 group, u8 kind, u32 durable, u32 CRC-32 of the body, u32 CRC-32 of the preceding fields;
+    u32 body length, u8 kind, u32 durable, u32 CRC-32 of the body, u32 CRC-32 of the preceding fields;
     body; u8 255
 
 ``durable`` is the length of the segment that was known to be on disk when the record was written. The kinds are:
@@ -14,11 +14,10 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
     APPEND   first, entries
     INSTALL  index: a snapshot covers all entries up to it
     DECIDED  index: the entries up to it are chosen
-    STATE    promised, accepted, base, last, decided: the result of all earlier segments; each segment starts with
-             one for every group
+    STATE    promised, accepted, base, last, decided: the result of all earlier segments; each segment starts with it
 
-A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once each
-group's snapshot covers the group's entries in it (up to ``last`` in the next segment's STATE).
+A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once a
+snapshot covers the entries in it (up to ``last`` in the next segment's STATE).
 
 Crash recovery
     A write may end at any byte. Any sector that is not synced yet may be lost, and then reads as zeros. So a bad record
@@ -50,15 +49,15 @@ from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, U
 
 FOLDER = "journal"
 MAGIC = b"QUORJRNL"
-VERSION = 2
+VERSION = 3
 HEADER = Struct(">8sII")
 """The magic, the version, and the segment's number."""
-RECORD = Struct(">IIBIII")
-_HEAD = Struct(">IIBII")
+RECORD = Struct(">IBIII")
+_HEAD = Struct(">IBII")
 _Q = Struct(">Q")
 _QQ = Struct(">QQ")
 _END = b"\xff"
-_KIND_AT = 8
+_KIND_AT = 4
 _KINDS = re.compile(rb"[\x01-\x07]")
 _QQI = Struct(">QQI")
 _STATE = Struct(">QQQQQ")
@@ -73,7 +72,7 @@ _MARGIN = 4096
 
 
 class GroupLog:
-    """The recovered log of one group: the entries after ``start``. A snapshot covers the first ``base - start``."""
+    """The recovered log: the entries after ``start``. A snapshot covers the first ``base - start``."""
 
     __slots__ = ("accepted", "base", "decided", "entries", "parts", "promised", "start")
 
@@ -103,17 +102,17 @@ class GroupLog:
 
 
 class _Segment:
-    """A segment. ``ends`` is the last index of each group when the next segment started, or None for the newest."""
+    """A segment. ``end`` is the last index when the next segment started. It has no meaning for the newest."""
 
-    __slots__ = ("ends", "number")
+    __slots__ = ("end", "number")
 
-    def __init__(self, number: int, ends: dict[int, int] | None = None) -> None:
+    def __init__(self, number: int) -> None:
         self.number = number
-        self.ends = ends
+        self.end = 0
 
 
 class _Position:
-    """The state of a group that the journal keeps in memory while it runs."""
+    """The state that the journal keeps in memory while it runs."""
 
     __slots__ = ("accepted", "base", "decided", "last", "promised")
 
@@ -146,7 +145,7 @@ class Journal:
         self._preallocate = preallocate
         self._folder = folder and folder.rstrip("/") + "/"
         self._segments: deque[_Segment] = deque()
-        self._groups: dict[int, _Position] = {}
+        self._position = _Position(GroupLog())
         self._offset = 0
         self._allocated = 0
         self._durable = 0
@@ -156,18 +155,15 @@ class Journal:
         self._unsynced = 0
         self._repairing = False
         """True until the repairs of recovery are durable."""
-        self._waiting: deque[tuple[list[tuple[int, Write]], int, Done]] = deque()
+        self._waiting: deque[tuple[list[Write], int, Done]] = deque()
 
     # ---- writing
 
-    def write(self, writes: Iterable[tuple[int, Write]], done: Done) -> None:
-        """Write (group, write) pairs in order, and call ``done`` when all of them are durable."""
+    def write(self, writes: Iterable[Write], done: Done) -> None:
+        """Carry out the writes in order, and call ``done`` when all of them are durable."""
         work = list(writes)
         size = sum(
-            len(entry.payload)
-            for _, write in work
-            if isinstance(write, (AppendLog, AdoptLog))
-            for entry in write.entries
+            len(entry.payload) for write in work if isinstance(write, (AppendLog, AdoptLog)) for entry in write.entries
         )
         if self._waiting or self._must_wait(size):
             self._waiting.append((work, size, done))
@@ -185,17 +181,17 @@ class Journal:
             writes, _, done = waiting.popleft()
             self._start(writes, done)
 
-    def _pack(self, group: int, write: Write, pieces: list[bytes]) -> None:
-        position = self._groups.setdefault(group, _Position(GroupLog()))
+    def _pack(self, write: Write, pieces: list[bytes]) -> None:
+        position = self._position
         if isinstance(write, AppendLog):
-            self._record(group, APPEND, [_Q.pack(position.last + 1), *pack_entries(write.entries)], pieces)
+            self._record(APPEND, [_Q.pack(position.last + 1), *pack_entries(write.entries)], pieces)
             position.last += len(write.entries)
         elif isinstance(write, StoreDecided):
             position.decided = write.index
-            self._record(group, DECIDED, [_Q.pack(write.index)], pieces)
+            self._record(DECIDED, [_Q.pack(write.index)], pieces)
         elif isinstance(write, StorePromise):
             position.promised = write.ballot
-            self._record(group, PROMISE, [_Q.pack(write.ballot)], pieces)
+            self._record(PROMISE, [_Q.pack(write.ballot)], pieces)
         elif isinstance(write, AdoptLog):
             position.promised = position.accepted = write.ballot
             position.last = write.first + len(write.entries) - 1
@@ -206,22 +202,22 @@ class Journal:
                 part.append(entry)
                 size += len(entry.payload)
                 if size >= PART_BYTES:
-                    self._record(group, PART, [_QQ.pack(write.first, first), *pack_entries(part)], pieces)
+                    self._record(PART, [_QQ.pack(write.first, first), *pack_entries(part)], pieces)
                     first, part, size = first + len(part), [], 0
             head = _QQI.pack(write.ballot, write.first, first - write.first)
-            self._record(group, ADOPT, [head, *pack_entries(part)], pieces)
+            self._record(ADOPT, [head, *pack_entries(part)], pieces)
         else:
             assert isinstance(write, Install)
             position.base = max(position.base, write.index)
             position.last = max(position.last, write.index)
-            self._record(group, INSTALL, [_Q.pack(write.index)], pieces)
+            self._record(INSTALL, [_Q.pack(write.index)], pieces)
 
-    def _record(self, group: int, kind: int, body: list[bytes], pieces: list[bytes]) -> None:
+    def _record(self, kind: int, body: list[bytes], pieces: list[bytes]) -> None:
         data = body[0] if len(body) == 1 else b"".join(body)
         # ``_seal`` fills in the durable length when the record is written.
-        pieces += (_HEAD.pack(len(data), group, kind, 0, crc32(data)), data, _END)
+        pieces += (_HEAD.pack(len(data), kind, 0, crc32(data)), data, _END)
 
-    def _start(self, writes: list[tuple[int, Write]], done: Done) -> None:
+    def _start(self, writes: list[Write], done: Done) -> None:
         operations: list[Operation] = []
         pieces: list[bytes] = []
         if not writes:
@@ -229,8 +225,8 @@ class Journal:
             return
         if not self._offset or self._offset > self._segment_size:
             operations += self._begin(pieces)
-        for group, write in writes:
-            self._pack(group, write, pieces)
+        for write in writes:
+            self._pack(write, pieces)
         self._seal(pieces)
         size = sum(map(len, pieces))
         path = path_of(self._segments[-1].number)
@@ -266,21 +262,20 @@ class Journal:
         """Add the current durable length and the header checksum to each record header."""
         durable = self._durable
         for at in range(0, len(pieces), 3):
-            length, group, kind, _, checksum = _HEAD.unpack(pieces[at])
-            head = _HEAD.pack(length, group, kind, durable, checksum)
+            length, kind, _, checksum = _HEAD.unpack(pieces[at])
+            head = _HEAD.pack(length, kind, durable, checksum)
             pieces[at] = head + crc32(head).to_bytes(4)
 
     def _begin(self, pieces: list[bytes]) -> list[Operation]:
-        """Start a new segment with the STATE record of every group."""
-        number = 1
+        """Start a new segment with a STATE record."""
+        number, position = 1, self._position
         if self._segments:
-            self._segments[-1].ends = {group: position.last for group, position in self._groups.items()}
+            self._segments[-1].end = position.last
             number = self._segments[-1].number + 1
         self._segments.append(_Segment(number))
         header = HEADER.pack(MAGIC, VERSION, number)
-        for group, position in self._groups.items():
-            body = _STATE.pack(position.promised, position.accepted, position.base, position.last, position.decided)
-            self._record(group, STATE, [body], pieces)
+        body = _STATE.pack(position.promised, position.accepted, position.base, position.last, position.decided)
+        self._record(STATE, [body], pieces)
         self._offset = len(header)
         self._allocated = self._durable = 0
         path = path_of(number)
@@ -291,22 +286,15 @@ class Journal:
     def remove_old(self, done: Done) -> None:
         """Remove the segments that are no longer needed. Call it when an INSTALL record is durable."""
         operations: list[Operation] = []
-        while len(self._segments) > 1:
-            ends = self._segments[0].ends
-            assert ends is not None
-            if any(self._groups[group].base < last for group, last in ends.items()):
-                break
+        while len(self._segments) > 1 and not self.needs_oldest:
             operations.append(Remove(path_of(self._segments.popleft().number)))
         if operations:
             self._disk.submit([*operations, Sync(FOLDER)], done)
 
-    def oldest_needed_by(self) -> list[int]:
-        """Return the groups that prevent the removal of the oldest segment until they take a snapshot."""
-        if len(self._segments) < 2:
-            return []
-        ends = self._segments[0].ends
-        assert ends is not None
-        return [group for group, last in ends.items() if self._groups[group].base < last]
+    @property
+    def needs_oldest(self) -> bool:
+        """Whether the oldest of several segments has entries that no snapshot covers."""
+        return len(self._segments) > 1 and self._position.base < self._segments[0].end
 
     @property
     def segments(self) -> int:
@@ -314,14 +302,14 @@ class Journal:
 
     # ---- recovery
 
-    def recover(self, watermark: bytes = b"") -> tuple[dict[int, GroupLog], list[str]]:
+    def recover(self, watermark: bytes = b"") -> tuple[GroupLog, list[str]]:
         """Read the journal, and truncate a torn tail. No write starts before the truncation is durable.
 
         Args:
             watermark: An earlier result of :meth:`watermark` that the journal must reach, or empty.
 
         Returns:
-            The log of each group, and warnings to log.
+            The log, and warnings to log.
 
         Raises:
             CorruptionError: The journal is damaged or too short.
@@ -331,7 +319,7 @@ class Journal:
         disk = self._disk
         disk.make_folder(FOLDER)
         numbers = sorted(int(name, 16) for name in disk.list(FOLDER) if _is_segment(name))
-        groups: dict[int, GroupLog] = {}
+        log = GroupLog()
         notes: list[str] = []
         repairs: list[Operation] = []
         for position, number in enumerate(numbers):
@@ -342,23 +330,13 @@ class Journal:
             newest = position + 1 == len(numbers)
             reader = _Reader(disk, path_of(number), self._folder + path_of(number), number)
             if self._segments:
-                self._segments[-1].ends = {group: log.last for group, log in groups.items()}
-            # A segment is valid once all its STATE records are complete. Only then can earlier segments be removed.
-            missing_state = set(groups)
+                self._segments[-1].end = log.last
             seen = False
-            for offset, group, kind, body in reader:
-                if kind == STATE:
-                    missing_state.discard(group)
-                elif missing_state:
-                    raise CorruptionError(
-                        reader.shown, offset, f"the state of group {min(missing_state)} is missing before this record"
-                    )
+            for offset, kind, body in reader:
+                if not seen and kind != STATE:
+                    raise CorruptionError(reader.shown, offset, "the STATE record is missing before this record")
+                _replay(log, kind, body, reader.shown, offset, not seen and position == 0)
                 seen = True
-                fresh = group not in groups
-                if fresh:
-                    groups[group] = GroupLog()
-                _replay(groups[group], kind, body, reader.shown, offset, fresh and position == 0)
-            seen = seen and not missing_state
             if not newest and (reader.torn or not seen):
                 what = reader.torn or "the segment contains no records"
                 raise CorruptionError(reader.shown, reader.end, f"{what}, and there is a later segment")
@@ -367,8 +345,6 @@ class Journal:
             if not seen:
                 # The segment was started, but no valid content became durable.
                 repairs += (Remove(path_of(number)), Sync(FOLDER))
-                if self._segments:
-                    self._segments[-1].ends = None
                 continue
             self._segments.append(_Segment(number))
             self._offset = self._durable = reader.end
@@ -380,23 +356,20 @@ class Journal:
             repairs += (Sync(path_of(number)), Sync(FOLDER))
         if watermark:
             self._check_end(*_WATERMARK.unpack(watermark))
-        for group, log in groups.items():
-            log.parts = []
-            if log.start > log.base:
-                raise CorruptionError(
-                    self._folder + path_of(numbers[0]),
-                    0,
-                    f"group {group}: entries {log.base + 1} to {log.start} are missing",
-                )
-            log.install(log.base)
-            self._groups[group] = _Position(log)
+        log.parts = []
+        if log.start > log.base:
+            raise CorruptionError(
+                self._folder + path_of(numbers[0]), 0, f"entries {log.base + 1} to {log.start} are missing"
+            )
+        log.install(log.base)
+        self._position = _Position(log)
         if self._segments and self._segments[-1].number != numbers[-1]:
             # The first write reuses the number of the removed segment.
             self._offset = 0
         if repairs:
             self._repairing = True
             disk.submit(repairs, self._ready)
-        return groups, notes
+        return log, notes
 
     def _check_end(self, number: int, offset: int) -> None:
         last = self._segments[-1].number if self._segments else 0
@@ -426,7 +399,7 @@ def _is_segment(name: str) -> bool:
 
 
 def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begins: bool) -> None:
-    """Apply one record to ``log``. ``begins`` is true for the oldest remaining record of the group."""
+    """Apply one record to ``log``. ``begins`` is true for the oldest remaining record."""
     try:
         if kind == PROMISE:
             (log.promised,) = _Q.unpack(body)
@@ -477,7 +450,7 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
 
 
 class _Reader:
-    """An iterator over the (offset, group, kind, body) records of one segment.
+    """An iterator over the (offset, kind, body) records of one segment.
 
     After the iteration, ``end`` is the offset after the last complete record, or 0 if the header never became durable.
     ``torn`` describes the data after it, and is empty if there is none.
@@ -491,7 +464,7 @@ class _Reader:
         self._data = disk.read(path)
         self._number = number
 
-    def __iter__(self) -> Iterator[tuple[int, int, int, bytes]]:
+    def __iter__(self) -> Iterator[tuple[int, int, bytes]]:
         data = self._data
         if not self._header():
             return
@@ -501,13 +474,13 @@ class _Reader:
             if head is None:
                 self._handle_invalid_record(offset, 0)
                 return
-            length, group, kind, _, checksum = head
+            length, kind, _, checksum = head
             start = offset + RECORD.size
             body = data[start : start + length]
             if data[start + length : start + length + 1] != _END or crc32(body) != checksum:
                 self._handle_invalid_record(offset, length)
                 return
-            yield offset, group, kind, body
+            yield offset, kind, body
             offset = self.end = start + length + len(_END)
 
     def _header(self) -> bool:
@@ -526,13 +499,13 @@ class _Reader:
             raise CorruptionError(self.shown, 0, f"its header names segment {number:x}")
         return True
 
-    def _head(self, offset: int) -> tuple[int, int, int, int, int] | None:
+    def _head(self, offset: int) -> tuple[int, int, int, int] | None:
         """Return the fields of the record header at ``offset``, or None if it is invalid."""
         head = self._data[offset : offset + RECORD.size]
         if len(head) < RECORD.size or crc32(head[: _HEAD.size]).to_bytes(4) != head[_HEAD.size :]:
             return None
-        length, group, kind, durable, checksum = _HEAD.unpack_from(head)
-        return length, group, kind, durable, checksum
+        length, kind, durable, checksum = _HEAD.unpack_from(head)
+        return length, kind, durable, checksum
 
     def _handle_invalid_record(self, offset: int, length: int) -> None:
         """Classify an invalid record as the end of the log, a torn tail or corruption.
@@ -566,4 +539,4 @@ class _Reader:
         for found in _KINDS.finditer(self._data, offset):
             head = self._head(found.start() - _KIND_AT)
             if head is not None:
-                yield head[3]
+                yield head[2]

@@ -1,4 +1,4 @@
-"""The connections between members: one per pair, shared by all groups.
+"""The connections between members: one per pair.
 
 The member with the greater sid dials. The other one also dials after a delay, because the greater one may not know it:
 an older configuration file lacks new members, and a member may have been down while others were replaced. If both dial

@@ -11,26 +11,24 @@ from quorate.consensus.terms import TermHistory, Terms
 from quorate.errors import CorruptionError
 
 
-def read(
-    disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: str
-) -> tuple[TermHistory, Members, list[bytes]]:
+def read(disk: Disk, found: GroupLog, restorer: Restorer, folder: str) -> tuple[TermHistory, Members, list[bytes]]:
     """Feed the newest snapshot, if there is one, to ``restorer``.
 
     Return the history up to the last entry, the snapshot's members, and the commands logged after the snapshot.
     ``folder`` is the prefix of file names in messages. Raises CorruptionError, StorageError or UsageError.
     """
-    available = snapshots.indices(disk, group)
+    available = snapshots.indices(disk)
     index = 0
     members: Members = ()
     terms: Terms = ()
     if available:
-        reader = snapshots.Reader(disk, snapshots.path_of(group, available[-1]), group, folder)
+        reader = snapshots.Reader(disk, snapshots.path_of(available[-1]), folder)
         for _ in reader.feed(restorer):
             """Load it without yielding, because nothing else runs."""
         index, members, terms = reader.index, reader.members, reader.terms
     if index < found.base:
         raise CorruptionError(
-            folder + snapshots.folder_of(group), 0, f"no snapshot covers the trimmed entries up to {found.base}"
+            folder + snapshots.FOLDER, 0, f"no snapshot covers the trimmed entries up to {found.base}"
         )
     log = Log(found.entries[index - found.start :], base=index, base_terms=terms)
     commands = [entry.payload for entry in log.after(index) if entry.kind == Kind.COMMAND]

@@ -450,7 +450,7 @@ class PaxosPeer:
         self._check_preempted()
 
     def _next_heartbeat_time(self) -> int:
-        """Return the next heartbeat time. All groups of a process use the same instants, so they share frames."""
+        """Return the next heartbeat time, which is a multiple of the interval."""
         return next_multiple(self._now, self.settings.heartbeat)
 
     def _check_preempted(self) -> None:

@@ -21,8 +21,8 @@ _DONE, _NOT_LEADING, _INVALID, _FAILED = range(4)
 _PENDING_MAX = 1000
 _TEXT_MAX = 1000
 
-Send = Callable[[int, int, int, list[bytes]], None]
-"""A function that sends an item. Its arguments are the receiver's sid, the group, the item's kind and its body."""
+Send = Callable[[int, int, list[bytes]], None]
+"""A function that sends an item. Its arguments are the receiver's sid, the item's kind and its body."""
 
 
 class ChangeRequest:
@@ -65,7 +65,7 @@ class ChangeRouter:
         if group.leading:
             change.begin(group, callback)
         elif not linked(leader):
-            callback(LocalProtocolError(f"group {group.group} has no leader that this member can reach"))
+            callback(LocalProtocolError("there is no leader that this member can reach"))
         elif len(self._waiting) >= _PENDING_MAX:
             callback(QuorateError("too many membership changes are in progress"))
         else:
@@ -74,7 +74,7 @@ class ChangeRouter:
             member = change.member
             head = _REQUEST.pack(self._number, change.action, member.sid, change.timeout)
             packed = [members.pack([member])] if change.action == ADD else []
-            self._send(leader, group.group, wire.CHANGE, [head, *packed])
+            self._send(leader, wire.CHANGE, [head, *packed])
 
     def handle_request(self, sender: int, group: Group, body: bytes) -> None:
         """Handle a request that another member forwarded. Raises RemoteProtocolError."""
@@ -103,7 +103,7 @@ class ChangeRouter:
                     else _FAILED
                 )
                 text = str(error)
-            self._send(sender, group.group, wire.CHANGED, [_RESPONSE.pack(number, status), text.encode()[:_TEXT_MAX]])
+            self._send(sender, wire.CHANGED, [_RESPONSE.pack(number, status), text.encode()[:_TEXT_MAX]])
 
         ChangeRequest(action, member, timeout).begin(group, callback)
 

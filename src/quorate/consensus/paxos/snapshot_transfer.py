@@ -34,7 +34,7 @@ SIZE_MAX = 1 << 40
 Chunk = Callable[[list[bytes] | StorageError], None]
 
 
-def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done: Chunk) -> tuple[int, int]:
+def serve(disk: Disk, body: bytes, chunk_bytes: int, base: int, done: Chunk) -> tuple[int, int]:
     """Read the chunk for a request, and pass it to ``done`` in pieces.
 
     Return the snapshot's index (0 if there is none) and size. A snapshot counts as removed if the log, which starts
@@ -44,18 +44,18 @@ def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done
         raise RemoteProtocolError(f"a request for a snapshot in {len(body)} bytes, expected {REQUEST.size}")
     index, offset = REQUEST.unpack(body)
     while True:
-        available = snapshots.indices(disk, group)
+        available = snapshots.indices(disk)
         if not available:
             done([CHUNK.pack(0, 0, 0)])
             return 0, 0
         if index not in available or index < base:
             index, offset = available[-1], 0
-        path = snapshots.path_of(group, index)
+        path = snapshots.path_of(index)
         try:
             size = disk.size(path)
             file = disk.file(path)
         except StorageError:
-            if index in snapshots.indices(disk, group):
+            if index in snapshots.indices(disk):
                 raise
             continue  # a newer snapshot has just replaced it
         if offset > size:
@@ -116,7 +116,6 @@ class SnapshotDownload:
     def __init__(
         self,
         disk: Disk,
-        group: int,
         source: int,
         send: Callable[[int, bytes], None],
         complete: Callable[[str], None],
@@ -128,7 +127,7 @@ class SnapshotDownload:
         self.request_time = 0
         """The time of the last request. The owner updates it."""
         self._disk = disk
-        self._path = snapshots.download_path(group)
+        self._path = snapshots.DOWNLOAD
         self._send = send
         self._complete = complete
         self._failed = failed

@@ -1,6 +1,6 @@
-"""Snapshot files, ``groups/<group>/snapshot-<index in hex>``. They are sent to other members unchanged.
+"""Snapshot files, ``snapshots/snapshot-<index in hex>``. They are sent to other members unchanged.
 
-    "QUORSNAP", u32 version, u32 group, u64 index, u32 length of the members, members,
+    "QUORSNAP", u32 version, u64 index, u32 length of the members, members,
     u32 length of the terms, terms (``consensus.terms``), u32 CRC-32 of these fields
     pieces: u32 length, u32 CRC-32, the service's bytes
     end: u32 0, u32 CRC-32 of the pieces' checksums, in order
@@ -23,9 +23,10 @@ from quorate.consensus.state_machine import Restorer
 from quorate.consensus.terms import Terms, unpack_terms
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
+FOLDER = "snapshots"
 MAGIC = b"QUORSNAP"
-VERSION = 2
-_HEAD = Struct(">8sIIQI")
+VERSION = 3
+_HEAD = Struct(">8sIQI")
 _U32 = Struct(">I")
 _PIECE = Struct(">II")
 PIECE_MAX = 16 << 20
@@ -37,44 +38,35 @@ Held = Callable[[], Collection[int]]
 """A function that returns the indices of the snapshots that other members are downloading."""
 
 _PREFIX = "snapshot-"
-_WRITING = "writing"
-_DOWNLOAD = "coming"
+_WRITING = f"{FOLDER}/writing"
+DOWNLOAD = f"{FOLDER}/coming"
+"""The path of the snapshot that is being downloaded."""
 
 
-def folder_of(group: int) -> str:
-    return f"groups/{group}"
+def path_of(index: int) -> str:
+    return f"{FOLDER}/{_PREFIX}{index:016x}"
 
 
-def path_of(group: int, index: int) -> str:
-    return f"{folder_of(group)}/{_PREFIX}{index:016x}"
-
-
-def download_path(group: int) -> str:
-    """Return the path of the snapshot that is being downloaded."""
-    return f"{folder_of(group)}/{_DOWNLOAD}"
-
-
-def indices(disk: Disk, group: int) -> list[int]:
-    """Return the indices of a group's snapshots, oldest first."""
-    names = disk.list(folder_of(group))
+def indices(disk: Disk) -> list[int]:
+    """Return the indices of the snapshots, oldest first."""
+    names = disk.list(FOLDER)
     return sorted(int(name[len(_PREFIX) :], 16) for name in names if name.startswith(_PREFIX))
 
 
-def sync(group: int, index: int) -> list[Operation]:
+def sync(index: int) -> list[Operation]:
     """Return the operations that make a snapshot and its name durable."""
-    return [Sync(path_of(group, index)), Sync(folder_of(group))]
+    return [Sync(path_of(index)), Sync(FOLDER)]
 
 
-def clean(disk: Disk, group: int, done: Done) -> None:
-    """Create the group's directory, and remove temporary files and all snapshots except the newest."""
-    folder = folder_of(group)
-    disk.make_folder(folder)
-    available = indices(disk, group)
-    rest = [f"{folder}/{name}" for name in disk.list(folder) if not name.startswith(_PREFIX)]
-    rest += [path_of(group, index) for index in available[:-1]]
+def clean(disk: Disk, done: Done) -> None:
+    """Create the directory, and remove temporary files and all snapshots except the newest."""
+    disk.make_folder(FOLDER)
+    available = indices(disk)
+    rest = [f"{FOLDER}/{name}" for name in disk.list(FOLDER) if not name.startswith(_PREFIX)]
+    rest += [path_of(index) for index in available[:-1]]
     # The newest snapshot may exist only in the page cache, so sync it before removing the others.
-    synced = sync(group, available[-1]) if available else [Sync(folder)]
-    disk.submit([*synced, *[Remove(path) for path in rest], Sync(folder)], done)
+    synced = sync(available[-1]) if available else [Sync(FOLDER)]
+    disk.submit([*synced, *[Remove(path) for path in rest], Sync(FOLDER)], done)
 
 
 class Writer:
@@ -88,7 +80,6 @@ class Writer:
         self,
         env: Environment,
         disk: Disk,
-        group: int,
         index: int,
         configuration: Members,
         pieces: Iterator[bytes],
@@ -100,16 +91,15 @@ class Writer:
         self.index = index
         self._env = env
         self._disk = disk
-        self._group = group
         self._pieces = pieces
         self._held = held
         self._done = done
         self._offset = 0
         self._checksum = 0
-        self._path = f"{folder_of(group)}/{_WRITING}"
+        self._path = _WRITING
         packed = members.pack(configuration)
         history = b"".join([term.pack() for term in terms])
-        head = _HEAD.pack(MAGIC, VERSION, group, index, len(packed)) + packed + _U32.pack(len(history)) + history
+        head = _HEAD.pack(MAGIC, VERSION, index, len(packed)) + packed + _U32.pack(len(history)) + history
         self._submit([Remove(self._path)], [head, _U32.pack(crc32(head))], self._next)
 
     def _submit(self, before: list[Operation], data: list[bytes], then: Callable[[int], None]) -> None:
@@ -144,15 +134,14 @@ class Writer:
         self._submit([], data, self._end)
 
     def _end(self, started_at: int) -> None:
-        install(self._disk, self._group, self.index, self._path, self._held(), self._done)
+        install(self._disk, self.index, self._path, self._held(), self._done)
 
 
-def install(disk: Disk, group: int, index: int, path: str, held: Collection[int], done: Done) -> None:
+def install(disk: Disk, index: int, path: str, held: Collection[int], done: Done) -> None:
     """Durably rename the file at ``path`` to its final name, and remove older snapshots that are not ``held``."""
-    folder = folder_of(group)
-    older = [Remove(path_of(group, other)) for other in indices(disk, group) if other < index and other not in held]
-    target = path_of(group, index)
-    disk.submit([Sync(path), Rename(path, target), Sync(folder), *older], done)
+    older = [Remove(path_of(other)) for other in indices(disk) if other < index and other not in held]
+    target = path_of(index)
+    disk.submit([Sync(path), Rename(path, target), Sync(FOLDER), *older], done)
 
 
 class Reader:
@@ -161,14 +150,14 @@ class Reader:
     The constructor reads ``index``, ``members`` and ``terms`` from the header.
     """
 
-    def __init__(self, disk: Disk, path: str, group: int, folder: str = "") -> None:
+    def __init__(self, disk: Disk, path: str, folder: str = "") -> None:
         self._disk = disk
         self._path = path
         self._shown = folder + path
         self._offset = 0
         self._size = disk.size(path)
         head = self._read(_HEAD.size)
-        magic, version, of_group, self.index, length = _HEAD.unpack(head)
+        magic, version, self.index, length = _HEAD.unpack(head)
         if magic != MAGIC:
             raise UsageError(f"{self._shown} is not a snapshot: it begins with {magic!r}")
         if version != VERSION:
@@ -178,8 +167,6 @@ class Reader:
         history += self._read(_U32.unpack(history)[0])
         if _U32.unpack(self._read(_U32.size))[0] != crc32(head + packed + history):
             raise CorruptionError(self._shown, 0, "the header has a wrong checksum")
-        if of_group != group:
-            raise CorruptionError(self._shown, 0, f"a snapshot of group {of_group}, expected group {group}")
         try:
             self.members = members.unpack(packed)
             self.terms = unpack_terms(history, _U32.size)

@@ -1,9 +1,7 @@
-"""The wire format of the messages between members. Many groups share one connection.
+"""The wire format of the messages between members.
 
 A connection starts with a handshake (``handshake``). Frames follow: ``u32 length``, then items of
-``u32 group, u8 kind, u32 length, body``. Everything sent to a member in one batch forms one frame. All groups send
-heartbeats at the same instants, so heartbeats and their replies are combined: the item's group is 0, and its body has
-one fixed-size row per group.
+``u8 kind, u32 length, body``. Everything sent to a member in one batch forms one frame.
 
 Integers are big-endian. Every received length is checked before memory is allocated; a violation raises
 RemoteProtocolError.
@@ -39,7 +37,7 @@ from quorate.errors import RemoteProtocolError
 FRAME_MAX: Final = 256 << 20
 
 _U32: Final = Struct(">I")
-_ITEM: Final = Struct(">IBI")
+_ITEM: Final = Struct(">BI")
 _ENTRY: Final = Struct(">BI")
 
 _B: Final = Struct(">Q")
@@ -50,13 +48,11 @@ _SYNC: Final = Struct(">QQQQ")
 _PROMISE: Final = Struct(">QQQQQQ")
 _GRANT: Final = Struct(">Q?Q?")
 _READ_REPLY: Final = Struct(">Qq")
-_BEAT: Final = Struct(">IQQQ")
-_BEAT_REPLY: Final = Struct(">IQQ")
 
 PROBE, PROBE_REPLY, PREPARE, PROMISE, ACCEPT_SYNC, ACCEPT, ACCEPTED, BEHIND, LEAD, READ_REQUEST, READ_REPLY, NACK = (
     range(1, 13)
 )
-HEARTBEATS, HEARTBEAT_REPLIES = 13, 14
+HEARTBEAT, HEARTBEAT_REPLY = 13, 14
 SNAPSHOT_REQUEST, SNAPSHOT_CHUNK = 15, 16
 CHANGE, CHANGED = 17, 18
 HISTORY = 19
@@ -92,8 +88,8 @@ def unpack_entries(data: bytes, at: int) -> Entries:
 # ---- messages
 
 
-def pack(group: int, message: Message) -> list[bytes]:
-    """Encode one message, other than a heartbeat or its reply, as pieces of a frame."""
+def pack(message: Message) -> list[bytes]:
+    """Encode one message as pieces of a frame."""
     kind = type(message)
     tail: list[bytes] = []
     if kind is Accept:
@@ -103,6 +99,10 @@ def pack(group: int, message: Message) -> list[bytes]:
     elif kind is Accepted:
         assert isinstance(message, Accepted)
         code, head = ACCEPTED, _BQ.pack(message.ballot, message.last)
+    elif isinstance(message, Heartbeat):
+        code, head = HEARTBEAT, _BQQ.pack(message.ballot, message.number, message.decided)
+    elif isinstance(message, HeartbeatReply):
+        code, head = HEARTBEAT_REPLY, _BQ.pack(message.ballot, message.number)
     elif isinstance(message, AcceptSync):
         code, head = ACCEPT_SYNC, _SYNC.pack(message.ballot, message.first, message.decided, message.previous)
         tail = pack_entries(message.entries)
@@ -130,23 +130,12 @@ def pack(group: int, message: Message) -> list[bytes]:
         assert isinstance(message, Lead)
         code, head = LEAD, _B.pack(message.ballot)
     size = len(head) + sum(map(len, tail))
-    return [_ITEM.pack(group, code, size), head, *tail]
+    return [_ITEM.pack(code, size), head, *tail]
 
 
-def pack_heartbeats(beats: list[tuple[int, Heartbeat]]) -> list[bytes]:
-    """Encode (group, heartbeat) pairs as one item."""
-    rows = [_BEAT.pack(group, beat.ballot, beat.number, beat.decided) for group, beat in beats]
-    return [_ITEM.pack(0, HEARTBEATS, _BEAT.size * len(rows)), *rows]
-
-
-def pack_heartbeat_replies(replies: list[tuple[int, HeartbeatReply]]) -> list[bytes]:
-    rows = [_BEAT_REPLY.pack(group, reply.ballot, reply.number) for group, reply in replies]
-    return [_ITEM.pack(0, HEARTBEAT_REPLIES, _BEAT_REPLY.size * len(rows)), *rows]
-
-
-def pack_item(group: int, kind: int, body: list[bytes]) -> list[bytes]:
+def pack_item(kind: int, body: list[bytes]) -> list[bytes]:
     """Encode an item that is not a message of the core, such as a snapshot chunk."""
-    return [_ITEM.pack(group, kind, sum(map(len, body))), *body]
+    return [_ITEM.pack(kind, sum(map(len, body))), *body]
 
 
 def frame(pieces: list[bytes]) -> bytes:
@@ -161,6 +150,10 @@ def unpack(kind: int, body: bytes) -> Message:
             return Accept(ballot, first, unpack_entries(body, _BQQ.size), decided)
         if kind == ACCEPTED:
             return Accepted(*_BQ.unpack(body))
+        if kind == HEARTBEAT:
+            return Heartbeat(*_BQQ.unpack(body))
+        if kind == HEARTBEAT_REPLY:
+            return HeartbeatReply(*_BQ.unpack(body))
         if kind == ACCEPT_SYNC:
             ballot, first, decided, previous = _SYNC.unpack_from(body)
             return AcceptSync(ballot, first, unpack_entries(body, _SYNC.size), decided, previous)
@@ -186,18 +179,6 @@ def unpack(kind: int, body: bytes) -> Message:
     except struct.error as error:
         raise RemoteProtocolError(f"a message of kind {kind} in {len(body)} bytes: {error}") from None
     raise RemoteProtocolError(f"a message of unknown kind {kind}")
-
-
-def unpack_heartbeats(body: bytes) -> list[tuple[int, Heartbeat]]:
-    if len(body) % _BEAT.size:
-        raise RemoteProtocolError(f"heartbeats in {len(body)} bytes, expected rows of {_BEAT.size}")
-    return [(group, Heartbeat(ballot, number, decided)) for group, ballot, number, decided in _BEAT.iter_unpack(body)]
-
-
-def unpack_heartbeat_replies(body: bytes) -> list[tuple[int, HeartbeatReply]]:
-    if len(body) % _BEAT_REPLY.size:
-        raise RemoteProtocolError(f"heartbeat replies in {len(body)} bytes, expected rows of {_BEAT_REPLY.size}")
-    return [(group, HeartbeatReply(ballot, number)) for group, ballot, number in _BEAT_REPLY.iter_unpack(body)]
 
 
 class Frames:
@@ -229,17 +210,17 @@ class Frames:
         return found
 
 
-def items(data: bytes) -> list[tuple[int, int, bytes]]:
-    """Return the (group, kind, body) of each item in a frame. Raises RemoteProtocolError."""
-    found: list[tuple[int, int, bytes]] = []
+def items(data: bytes) -> list[tuple[int, bytes]]:
+    """Return the (kind, body) of each item in a frame. Raises RemoteProtocolError."""
+    found: list[tuple[int, bytes]] = []
     at, end = 0, len(data)
     while at < end:
         if end - at < _ITEM.size:
             raise RemoteProtocolError(f"an item of {end - at} bytes is shorter than its header")
-        group, kind, length = _ITEM.unpack_from(data, at)
+        kind, length = _ITEM.unpack_from(data, at)
         at += _ITEM.size
         if length > end - at:
             raise RemoteProtocolError(f"an item of {length} bytes where {end - at} are left")
-        found.append((group, kind, data[at : at + length]))
+        found.append((kind, data[at : at + length]))
         at += length
     return found

@@ -23,8 +23,6 @@ from quorate.registry.state.rows import Document, Table
 
 log = logging.getLogger(__name__)
 
-GROUP: Final = 1
-"""The store's only Paxos group."""
 SETTINGS: Final = Table("autopilot")
 """It has the document "settings" once an operator has changed them."""
 _VOTERS_MIN: Final = 3
@@ -60,7 +58,7 @@ class Autopilot:
         self._reaping = False
         self._membership = membership
         self._host = host
-        self._group = host.groups[GROUP]
+        self._group = host.group
         self._changing = False
         self._joiner: Voter | None = None
         """The server that is being added, until its time to catch up is shortened."""
@@ -139,7 +137,7 @@ class Autopilot:
 
     def hand_over(self, voter: Voter, done: Callable[[str], None]) -> None:
         """Make a voter the leader. ``done`` receives an error text, which is empty on success."""
-        self._host.hand_over(GROUP, voter.store_id, lambda error: done(str(error or "")))
+        self._host.hand_over(voter.store_id, lambda error: done(str(error or "")))
 
     def _chosen(self) -> Voters:
         """Return the store's member list, or nothing while a change is not chosen yet."""
@@ -170,7 +168,7 @@ class Autopilot:
 
         log.info("adding server %s at %s", new.name, new.address)
         self._changing, self._joiner = True, Voter(new.id, joiner.state.store_id)
-        self._host.add_member(GROUP, self._joiner.store_member(), _CATCH_UP_TIMEOUT, ended)
+        self._host.add_member(self._joiner.store_member(), _CATCH_UP_TIMEOUT, ended)
 
     def _interrupt_admission(self) -> None:
         """Shorten the wait for a new server if it or a voter has failed. No other change can start until that ends."""
@@ -184,7 +182,7 @@ class Autopilot:
     def _shorten_admission(self, joiner: Voter, ended: Callable[[QuorateError | None], None]) -> None:
         self._joiner = None
         # Repeating the request replaces its timeout.
-        self._host.add_member(GROUP, joiner.store_member(), _SHORT_CATCH_UP_TIMEOUT, ended)
+        self._host.add_member(joiner.store_member(), _SHORT_CATCH_UP_TIMEOUT, ended)
 
     def _ended(self, error: QuorateError | None) -> None:
         self._changing, self._joiner = False, None
@@ -217,7 +215,7 @@ class Autopilot:
             done(error)
 
         self._changing = True
-        self._host.remove_member(GROUP, voter.store_id, 0, ended)
+        self._host.remove_member(voter.store_id, 0, ended)
 
     def remove(self, id_: str, done: Callable[[str], None]) -> None:
         """Remove a server. ``done`` receives an error text, or an empty one once this server's list shows that."""

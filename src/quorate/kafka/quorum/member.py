@@ -35,7 +35,7 @@ from quorate.kafka.quorum.auto_join import AutoJoiner
 from quorate.kafka.quorum.channel import ControllerChannel
 from quorate.kafka.quorum.initial_state import ImportCheck, InitialState, is_imported
 from quorate.kafka.quorum.listener import ControllerApis
-from quorate.kafka.quorum.voters import GROUP, QuorumApis, addresses
+from quorate.kafka.quorum.voters import QuorumApis, addresses
 from quorate.kafka.timings import BROKER_SILENCE_MAX, SUSPICION_TIME
 
 if TYPE_CHECKING:
@@ -313,7 +313,6 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
         members,
         (listener.host, listener.port),
         cluster=cluster_id,
-        groups=(GROUP,),
         election_timeout=config.election_timeout_ms * MILLISECOND,
         eager=True,
         limits=Limits(snapshot_bytes=snapshot_bytes, snapshot_entries=_SNAPSHOT_ENTRIES),

@@ -18,7 +18,6 @@ from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
-GROUP = 1
 DIRECTORY = "directory"
 """The key under which an added member stores the id of its metadata directory, next to its address."""
 _UNKNOWN = bytes(16)
@@ -29,7 +28,7 @@ _MEMBER_BITS = 16
 def addresses(host: Host) -> dict[int, tuple[str, int]]:
     """Return the addresses of all controllers, by node id."""
     found = {}
-    for member in host.groups[GROUP].peer.members:
+    for member in host.group.peer.members:
         found[node_of(member.sid)] = split_host_port(host.settings.resolve(member).addresses[PEER])
     return found
 
@@ -59,12 +58,12 @@ class QuorumApis:
     @property
     def epoch(self) -> int:
         """The quorum's epoch as this member knows it. It grows with every election."""
-        return self._host.groups[GROUP].peer.acceptor.promised >> _MEMBER_BITS
+        return self._host.group.peer.acceptor.promised >> _MEMBER_BITS
 
     # ---- members
 
     def _member(self, node: int) -> PaxosMember | None:
-        members = self._host.groups[GROUP].peer.members
+        members = self._host.group.peer.members
         return next((member for member in members if member.sid == sid_of(node)), None)
 
     def _add(self, request: Message, callback: ResponseCallback) -> None:
@@ -76,7 +75,7 @@ class QuorumApis:
             text = f"Add voter request didn't include the endpoint for the default listener {self._listener}"
             callback(_error(ErrorCode.INVALID_REQUEST, text))
         elif self._member(node) is not None:
-            numbers = ", ".join(str(node_of(member.sid)) for member in self._host.groups[GROUP].peer.members)
+            numbers = ", ".join(str(node_of(member.sid)) for member in self._host.group.peer.members)
             text = (
                 f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of "
                 f"voters [{numbers}]."
@@ -85,7 +84,7 @@ class QuorumApis:
         else:
             timeout = request["timeout_ms"] * MILLISECOND or CONTROLLER_TIMEOUT
             member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
-            self._host.add_member(GROUP, member, timeout, _completion(callback))
+            self._host.add_member(member, timeout, _completion(callback))
 
     def _remove(self, request: Message, callback: ResponseCallback) -> None:
         node, directory = request["voter_id"], request["voter_directory_id"]
@@ -101,16 +100,16 @@ class QuorumApis:
             text = f"Node {node} is also a broker, and gets its metadata only as a controller: stop it first."
             callback(_error(ErrorCode.INVALID_REQUEST, text))
         else:
-            host.remove_member(GROUP, member.sid, CONTROLLER_TIMEOUT, _completion(callback))
+            host.remove_member(member.sid, CONTROLLER_TIMEOUT, _completion(callback))
 
     def _resign(self, callback: ResponseCallback) -> None:
         """Hand over the leadership, because a leader cannot remove itself. The request is retried on the new leader."""
         host = self._host
-        others = [member.sid for member in host.groups[GROUP].peer.members if host.linked(member.sid)]
+        others = [member.sid for member in host.group.peer.members if host.linked(member.sid)]
         if not others:
             callback(_error(ErrorCode.INVALID_REQUEST, "The last controller cannot be removed."))
             return
-        host.hand_over(GROUP, others[0], lambda error: callback(KafkaError(ErrorCode.NOT_CONTROLLER)))
+        host.hand_over(others[0], lambda error: callback(KafkaError(ErrorCode.NOT_CONTROLLER)))
 
     def _reject_other_cluster(self, request: Message, callback: ResponseCallback) -> bool:
         foreign = request["cluster_id"] not in (None, self._image.cluster_id)
@@ -136,7 +135,7 @@ class QuorumApis:
 
     def _partition(self) -> Message:
         """Describe the metadata partition. A voter's lag is counted in log entries, each of one or more records."""
-        host, peer = self._host, self._host.groups[GROUP].peer
+        host, peer = self._host, self._host.group.peer
         end, last = self._image.offset + 1, peer.acceptor.log.last
         now = host.env.wall_ms()
         voters = []

@@ -73,7 +73,7 @@ class AdminApi:
         if words[0] == "leader":
             if request.method != "PUT":
                 return method_not_allowed("PUT")
-            return self._change(lambda ended: self._host.hand_over(1, sid, ended))
+            return self._change(lambda ended: self._host.hand_over(sid, ended))
         return not_found()
 
     def status(self, request: Request) -> Response:
@@ -82,7 +82,7 @@ class AdminApi:
 
     def _status(self) -> dict[str, object]:
         host = self._host
-        group = host.groups[1]
+        group = host.group
         log = group.peer.acceptor.log
         return {
             "id": host.settings.sid,
@@ -97,7 +97,7 @@ class AdminApi:
         }
 
     def _snapshot(self, request: Request) -> Response | Pending:
-        group = self._host.groups[1]
+        group = self._host.group
         pending = Pending()
         if request.method == "PUT":
             service = group.service
@@ -131,7 +131,7 @@ class AdminApi:
         text = request.argument("timeout_ms") or ""
         timeout = min(int(text) * MILLISECOND, DAY) if _is_number(text) else _CHANGE_TIMEOUT
         if request.method == "DELETE":
-            return self._change(lambda ended: host.remove_member(1, sid, timeout, ended))
+            return self._change(lambda ended: host.remove_member(sid, timeout, ended))
         if request.method != "PUT":
             return method_not_allowed("DELETE, PUT")
         try:
@@ -141,7 +141,7 @@ class AdminApi:
             valid = False
         if not valid or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')
-        return self._change(lambda ended: host.add_member(1, PaxosMember(sid, addresses), timeout, ended))
+        return self._change(lambda ended: host.add_member(PaxosMember(sid, addresses), timeout, ended))
 
     def _change(self, begin: Callable[[Callable[[QuorateError | None], None]], None]) -> Response | Pending:
         pending = Pending()

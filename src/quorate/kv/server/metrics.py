@@ -57,7 +57,7 @@ class Metrics:
         )
 
     def _paxos(self) -> Iterator[Family]:
-        group = self._host.groups[1]
+        group = self._host.group
         log = group.peer.acceptor.log
         yield _gauge("paxos_leading", "1 if this member leads the group", group.leading)
         yield _gauge("paxos_leader", "Member id of the leader, 0 if unknown", group.leader)

@@ -22,7 +22,6 @@ from quorate.consensus.paxos import offline, snapshots
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.terms import Term
 from quorate.consul.config import AgentConfig
-from quorate.consul.server.autopilot import GROUP
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import STORE, State, Status, Voter
 from quorate.errors import StorageError, UsageError
@@ -145,9 +144,8 @@ class Recovery:
         path, restorer = os.path.join(self._folder, self._source, STORE, ""), Restorer()
         member = self._stored.store_id if self._source == self._stored.id else 0
         with closing(self._open_disk(path[:-1])) as disk:
-            logs, _ = Journal(disk, folder=path).recover(watermark.read(disk, member, path))
-            found = logs.get(GROUP, GroupLog())
-            history, _, commands = offline.read(disk, GROUP, found, restorer, path)
+            found, _ = Journal(disk, folder=path).recover(watermark.read(disk, member, path))
+            history, _, commands = offline.read(disk, found, restorer, path)
         return found, history.end, restorer, commands
 
     def _found(self, membership: ServerMembership) -> None:
@@ -161,10 +159,10 @@ class Recovery:
         terms = (Term(1, int.from_bytes(env.secret(8)), 0, 0, (founder.store_id,)),)
         self._disk.make_folder(f"{founder.id}/{STORE}")
         disk = self._writing = self._open_disk(os.path.join(self._folder, founder.id, STORE))
-        disk.make_folder(snapshots.folder_of(GROUP))
+        disk.make_folder(snapshots.FOLDER)
         done = partial(self._written, partial(membership.found_successor, founder))
         members, pieces = (founder.store_member(),), snapshot(restorer.machine)
-        snapshots.Writer(env, disk, GROUP, end, members, pieces, tuple, done, terms=terms)
+        snapshots.Writer(env, disk, end, members, pieces, tuple, done, terms=terms)
 
     def _written(self, then: Callable[[], None], error: StorageError | None) -> None:
         self.stop()

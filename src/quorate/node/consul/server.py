@@ -26,7 +26,7 @@ from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.rpc.authentication import with_key
 from quorate.consul.rpc.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
-from quorate.consul.server.autopilot import GROUP, Autopilot
+from quorate.consul.server.autopilot import Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
@@ -181,7 +181,7 @@ class ServerPart:
         """Return the server's metrics."""
         status, health = self._membership.status(), self._operator.health()
         host = None if self._store is None else self._store.host
-        last = 0 if host is None else host.groups[GROUP].peer.acceptor.log.last
+        last = 0 if host is None else host.group.peer.acceptor.log.last
         return [
             ("server.isLeader", "1 on the leader, and otherwise 0.", int(self.stats()["leader"] == "true")),
             ("autopilot.healthy", "1 if all servers are healthy, and otherwise 0.", int(health["Healthy"])),
@@ -274,7 +274,7 @@ class ServerPart:
         status = Status(contact, config.datacenter, config.bootstrap_expect, state)
         if self._store is None or self._store.host is None or state.id != self._store_owner:
             return status._replace(recovering=self._recovery.rank(state))
-        group = self._store.host.groups[GROUP]
+        group = self._store.host.group
         return status._replace(
             healthy=self.healthy,
             journaled=self._store.host.journal.is_on_disk,

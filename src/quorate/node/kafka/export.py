@@ -25,7 +25,7 @@ from contextlib import ExitStack, closing
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.consensus import watermark
 from quorate.consensus.paxos import offline
-from quorate.consensus.paxos.journal import GroupLog, Journal
+from quorate.consensus.paxos.journal import Journal
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller.node_ids import node_of, sid_of
@@ -37,7 +37,6 @@ from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.initial_state import is_imported
 from quorate.kafka.quorum.member import FOLDER
-from quorate.kafka.quorum.voters import GROUP
 from quorate.node.kafka import export_offers
 from quorate.node.kafka.export_offers import Offer, checksum, choose
 from quorate.node.kafka.export_state import GUARD, staged, staged_name
@@ -171,10 +170,9 @@ def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[M
 
 def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[MetadataImage, int]:
     """Return the image of everything that this controller has accepted, and the corresponding epoch."""
-    logs, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
-    found = logs.get(GROUP, GroupLog())
+    found, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
     restorer = SnapshotLoader(cluster_id)
-    _, members, commands = offline.read(disk, GROUP, found, restorer, f"{disk.root}/")
+    _, members, commands = offline.read(disk, found, restorer, f"{disk.root}/")
     image = restorer.image
     for payload in commands:
         replay_entry(image, payload)

@@ -223,13 +223,13 @@ def _download(member: _Member, folder: str) -> int:
             syscalls.fsync(file.fileno())
     finally:
         member.close()
-    target = os.path.join(folder, snapshots.path_of(1, index))
+    target = os.path.join(folder, snapshots.path_of(index))
     os.makedirs(os.path.dirname(target))
     os.rename(unfinished, target)
-    for above in (os.path.dirname(target), os.path.dirname(os.path.dirname(target)), folder):
+    for above in (os.path.dirname(target), folder):
         sync(above)
     with opened(folder) as disk:
-        for _ in snapshots.Reader(disk, snapshots.path_of(1, index), 1, f"{folder}/").feed(_Checked()):
+        for _ in snapshots.Reader(disk, snapshots.path_of(index), f"{folder}/").feed(_Checked()):
             """Reading verifies the checksums."""
     return int(size)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.consensus import watermark
-from quorate.consensus.paxos import host, journal, offline
+from quorate.consensus.paxos import host, journal, offline, snapshots
 from quorate.errors import QuorateError, StorageError, UsageError
 from quorate.kafka.config import parser, variables
 from quorate.kafka.config.server import ServerConfig
@@ -19,7 +19,6 @@ from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_fold
 from quorate.kafka.metadata.position import unpack_position_file
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
-from quorate.kafka.quorum.voters import GROUP
 from quorate.node.kafka.export_state import GUARD, require_no_export
 from quorate.node.kafka.process import lock
 from quorate.node.maintenance.backup import sync
@@ -41,7 +40,7 @@ def kv(file: str) -> str:
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
         disk.lock()
         # The watermark comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE), host.REJOINED)
+        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, watermark.FILE), host.REJOINED)
 
 
 def zookeeper(file: str) -> str:
@@ -130,8 +129,8 @@ def _has_followed(config: ServerConfig) -> bool:
     root = f"{config.metadata_dir}/{member.FOLDER}"
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(root, loop)) as disk:
         try:
-            found = journal.Journal(disk).recover(watermark.read(disk, 0, root))[0].get(GROUP, journal.GroupLog())
-            history, _, _ = offline.read(disk, GROUP, found, SnapshotLoader(""), root)
+            found = journal.Journal(disk).recover(watermark.read(disk, 0, root))[0]
+            history, _, _ = offline.read(disk, found, SnapshotLoader(""), root)
         except QuorateError:
             return False  # The log is damaged.
     # A controller may apply entries of its last term before they are on its own disk.

@@ -157,17 +157,17 @@ def _kv(file: str, backup: str, times: int) -> str:
         # A copy of a member's directory has the entries after the snapshot in its journal.
         durable = watermark.read(disk, 0, f"{backup}/")
         has_journal = durable or disk.list(journal.FOLDER)
-        logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
+        found = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else journal.GroupLog()
         restorer = Restorer()
-        history, _, commands = offline.read(disk, 1, logs.get(1, journal.GroupLog()), restorer, f"{backup}/")
-        if not history.end and not snapshots.indices(disk, 1):
-            raise UsageError(f"{backup}/{snapshots.folder_of(1)} has no snapshot and no log, expected one")
+        history, _, commands = offline.read(disk, found, restorer, f"{backup}/")
+        if not history.end and not snapshots.indices(disk):
+            raise UsageError(f"{backup}/{snapshots.FOLDER} has no snapshot and no log, expected one")
     machine = restorer.machine
     for command in commands:
         machine.apply(command)
     for _ in range(times):
         renew(machine)
-    with _atomic_folder(config.data_dir, "groups") as folder:
+    with _atomic_folder(config.data_dir, snapshots.FOLDER) as folder:
         asyncio.run(_write(folder, config, _new_history(history, times, config), machine))
     return f"{config.data_dir}: {len(machine.store.current)} keys; revisions continue after {machine.store.revision}"
 
@@ -183,11 +183,11 @@ async def _write(folder: str, config: KvConfig, history: TermHistory, machine: K
     loop = asyncio.get_running_loop()
     environment, disk = AsyncioEnvironment(loop), FileDisk(folder, loop)
     try:
-        disk.make_folder(snapshots.folder_of(1))
+        disk.make_folder(snapshots.FOLDER)
         ended: asyncio.Future[StorageError | None] = loop.create_future()
         terms, index = history
         snapshots.Writer(
-            environment, disk, 1, index, config.members, snapshot(machine), tuple, ended.set_result, terms=terms
+            environment, disk, index, config.members, snapshot(machine), tuple, ended.set_result, terms=terms
         )
         error = await ended
         if error is not None:

@@ -156,7 +156,7 @@ class StorePart:
     def _role_changed(self) -> None:
         """Report the role. The member is serving while there is a leader."""
         assert self.host is not None
-        group = self.host.groups[1]
+        group = self.host.group
         if group.leader:
             self._report_role("leader" if group.leading else "follower")
         else:
@@ -166,7 +166,7 @@ class StorePart:
         """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
         assert self.host is not None
         configured = {(member.sid, member.addresses[PEER]): member for member in self._config.members}
-        members = map(self.host.settings.resolve, self.host.groups[1].peer.members)
+        members = map(self.host.settings.resolve, self.host.group.peer.members)
         return [configured.get((member.sid, member.addresses.get(PEER, "")), member) for member in members]
 
     def _describe(self) -> dict[str, Any]:
@@ -175,7 +175,7 @@ class StorePart:
         return {
             "id": self._config.sid,
             "members": [{"id": member.sid, **member.addresses} for member in members],
-            "ballot": self.host.groups[1].peer.acceptor.promised,
+            "ballot": self.host.group.peer.acceptor.promised,
         }
 
     def _client_addresses(self) -> dict[int, str]:

@@ -1,6 +1,6 @@
 """Test drivers for one Paxos member, which has sid 1. The test plays the other members.
 
-:class:`Solo` is a core. :class:`Node` is a host with one group, a journal and snapshots. Random faults are covered by
+:class:`Solo` is a core. :class:`Node` is a host with a journal and snapshots. Random faults are covered by
 ``group`` and tests/simulation.
 """
 
@@ -27,8 +27,6 @@ from quorate.consensus.paxos.messages import (
     Behind,
     Entries,
     Event,
-    Heartbeat,
-    HeartbeatReply,
     Kind,
     Message,
     PaxosEntry,
@@ -51,7 +49,6 @@ OLD, NEW, NEWER = ballot_of(1, 2), ballot_of(2, 3), ballot_of(3, 2)
 """Three ballots of other members, in increasing order."""
 NOOP = PaxosEntry(Kind.NOOP, b"")
 LEASE = 200 * MILLISECOND
-GROUP = 1
 
 
 def commands(letters: str) -> Entries:
@@ -213,7 +210,7 @@ class ManualDisk(VirtualDisk):
 def after_power_loss(files: VirtualFiles) -> VirtualFiles:
     """Return a copy of ``files`` without any change that was not synced."""
     durable, copy = files.durable(), VirtualFiles(RandomStream(1, "files"))
-    for folder in ("", journal.FOLDER, snapshots.folder_of(GROUP)):
+    for folder in ("", journal.FOLDER, snapshots.FOLDER):
         if folder in files.folders:
             copy.make_folder(folder)
             for name in durable.list(folder):
@@ -225,15 +222,15 @@ def after_power_loss(files: VirtualFiles) -> VirtualFiles:
     return copy
 
 
-def snapshot_file(index: int, state: str, configured: Members, group: int = GROUP) -> bytes:
+def snapshot_file(index: int, state: str, configured: Members) -> bytes:
     """Return the file of a snapshot of :class:`Letters`."""
     clock, disk = Clock(), ManualDisk()
-    disk.make_folder(snapshots.folder_of(group))
+    disk.make_folder(snapshots.FOLDER)
     pieces = iter([letter.encode() for letter in state])
-    snapshots.Writer(clock, disk, group, index, configured, pieces, set, lambda error: None)
+    snapshots.Writer(clock, disk, index, configured, pieces, set, lambda error: None)
     while disk.work():
         clock.go()
-    return disk.read(snapshots.path_of(group, index))
+    return disk.read(snapshots.path_of(index))
 
 
 class Letters:
@@ -329,7 +326,7 @@ class Node:
             self.clock, self.journal_disk, self.snapshot_disk, settings, lambda *_, **__: self.service, self._failed
         )
         self.host.links.send = self._send  # type: ignore[method-assign]  # the test replaces the network
-        self.group = self.host.groups[GROUP]
+        self.group = self.host.group
         self.log = self.group.peer.acceptor.log
         self.host.start()
         self.run()
@@ -342,12 +339,8 @@ class Node:
 
     def _send(self, sid: int, frame: bytes) -> None:
         sent = self.sent.setdefault(sid, [])
-        for _, kind, body in wire.items(frame[4:]):
-            if kind == wire.HEARTBEATS:
-                sent += [beat for _, beat in wire.unpack_heartbeats(body)]
-            elif kind == wire.HEARTBEAT_REPLIES:
-                sent += [reply for _, reply in wire.unpack_heartbeat_replies(body)]
-            elif kind < wire.SNAPSHOT_REQUEST:
+        for kind, body in wire.items(frame[4:]):
+            if kind < wire.SNAPSHOT_REQUEST:
                 sent.append(wire.unpack(kind, body))
             else:
                 self._items.setdefault((sid, kind), []).append(body)
@@ -363,7 +356,7 @@ class Node:
         self.host.received(sender, b"".join(piece for item in items for piece in item))
 
     def receive(self, sender: int, *messages: Message) -> None:
-        self.deliver(sender, *[_packed(message) for message in messages])
+        self.deliver(sender, *[wire.pack(message) for message in messages])
         self.run()
 
     def take(self, sid: int) -> list[Message]:
@@ -373,8 +366,8 @@ class Node:
         """Return the bodies of the items for member ``sid`` that are not messages of the core."""
         return self._items.pop((sid, kind), [])
 
-    def receive_item(self, sender: int, kind: int, body: bytes, group: int = GROUP) -> None:
-        self.deliver(sender, wire.pack_item(group, kind, [body]))
+    def receive_item(self, sender: int, kind: int, body: bytes) -> None:
+        self.deliver(sender, wire.pack_item(kind, [body]))
         self.run()
 
     def restarted(self, hold_snapshots: bool = False) -> "Node":
@@ -413,12 +406,4 @@ class Node:
 
 def chunk(index: int, file: bytes) -> list[bytes]:
     """Return the item that carries a whole snapshot."""
-    return wire.pack_item(GROUP, wire.SNAPSHOT_CHUNK, [snapshot_transfer.CHUNK.pack(index, len(file), 0), file])
-
-
-def _packed(message: Message) -> list[bytes]:
-    if isinstance(message, Heartbeat):
-        return wire.pack_heartbeats([(GROUP, message)])
-    if isinstance(message, HeartbeatReply):
-        return wire.pack_heartbeat_replies([(GROUP, message)])
-    return wire.pack(GROUP, message)
+    return wire.pack_item(wire.SNAPSHOT_CHUNK, [snapshot_transfer.CHUNK.pack(index, len(file), 0), file])

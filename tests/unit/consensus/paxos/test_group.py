@@ -3,7 +3,6 @@
 import pytest
 from tests.support.clock import Clock
 from tests.unit.consensus.paxos.harness import (
-    GROUP,
     NEW,
     OLD,
     Letters,
@@ -34,7 +33,7 @@ from quorate.consensus.paxos.messages import (
     Probe,
 )
 from quorate.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
-from quorate.consensus.terms import Term, TermHistory
+from quorate.consensus.terms import Term
 from quorate.errors import RemoteProtocolError
 
 FILE = snapshot_file(5, "abcde", members(1, 2, 3))
@@ -102,7 +101,7 @@ def with_history(id_: int) -> Node:
 
 @pytest.mark.parametrize("connected", [False, True])
 def test_snapshot_of_another_history_is_not_installed(connected: bool) -> None:
-    file = with_history(0xB).snapshot_disk.read(snapshots.path_of(GROUP, 3))
+    file = with_history(0xB).snapshot_disk.read(snapshots.path_of(3))
     node = Node()
     node.follow(OLD, (PaxosEntry(Kind.NOOP, Term(0, 0xA, OLD, 0, (1, 2, 3)).pack()),), 1)
     node.receive(2, Behind(OLD, 3))
@@ -117,7 +116,7 @@ def test_snapshot_of_another_history_is_not_installed(connected: bool) -> None:
 
 def test_snapshot_and_the_log_after_it_are_kept_while_a_member_requests_chunks() -> None:
     node = with_history(0xA)
-    file = node.snapshot_disk.read(snapshots.path_of(GROUP, 3))
+    file = node.snapshot_disk.read(snapshots.path_of(3))
     node.receive_item(3, wire.SNAPSHOT_REQUEST, REQUEST.pack(0, 0))
     node.receive(2, Accept(OLD, 4, commands("cde"), 6))
     node.receive_item(3, wire.SNAPSHOT_REQUEST, REQUEST.pack(3, 10))
@@ -147,13 +146,9 @@ def test_member_stops_if_it_cannot_read_its_snapshot_for_another() -> None:
     )
 
 
-def test_items_for_an_unknown_group_and_unrequested_chunks_are_ignored() -> None:
+def test_unrequested_chunks_are_ignored() -> None:
     node = Node()
-    for kind in (wire.SNAPSHOT_REQUEST, wire.SNAPSHOT_CHUNK, wire.CHANGE, wire.HISTORY):
-        node.receive_item(2, kind, TermHistory().pack(), GROUP + 1)
-    node.deliver(
-        2, wire.pack(GROUP + 1, Probe(OLD)), wire.pack_heartbeats([(GROUP + 1, Heartbeat(OLD, 1, 0))]), chunk(5, FILE)
-    )
+    node.deliver(2, chunk(5, FILE))
     node.run()
     assert (node.sent, node.failures, node.group.applied) == ({}, [], 0)
 
@@ -189,7 +184,7 @@ def test_member_that_is_to_be_added_has_no_members_of_its_own() -> None:
     settings = HostSettings(4, members(1, 2, 3), ("", 7000), accept_quorum=2, folder="data/")
     disk = ManualDisk()
     host = Host(Clock(), disk, disk, settings, lambda *_, **__: Letters(), print)
-    assert (host.groups[GROUP].peer.members, settings.folder) == ((), "data/")
+    assert (host.group.peer.members, settings.folder) == ((), "data/")
 
 
 @pytest.mark.parametrize("override", [False, True])
@@ -213,7 +208,7 @@ def test_member_that_catches_up_during_a_download_applies_all_entries_under_the_
     node.deliver(2, chunk(5, FILE))
     node.snapshot_disk.work()
     node.clock.go()
-    node.deliver(2, wire.pack_heartbeats([(GROUP, Heartbeat(OLD, 1, 5))]))
+    node.deliver(2, wire.pack(Heartbeat(OLD, 1, 5)))
     node.group.handle(node.group.drain().events)
     assert node.service.state == "a"
     node.snapshot_disk.work()
@@ -233,7 +228,7 @@ def test_turn_of_an_eager_member_counts_from_the_change_of_its_connections() -> 
     clock, disk = Clock(), ManualDisk()
     settings = HostSettings(2, members(1, 2, 3), ("", 7000), eager=True)
     host = Host(clock, disk, disk, settings, lambda *_, **__: Letters(), print)
-    peer = host.groups[GROUP].peer
+    peer = host.group.peer
     clock.spend(200)
     host.link_up(1)
     assert peer.deadline() == clock.now() + 50 * MILLISECOND
@@ -246,15 +241,15 @@ def test_turn_of_an_eager_member_counts_from_the_change_of_its_connections() -> 
 def test_host_dials_its_members_reports_roles_and_closes_its_port() -> None:
     network, disk = Ports(), ManualDisk()
     roles: list[None] = []
-    settings = HostSettings(9, members(2, 3, 9), ("", 7000), groups=(1, 2), preallocate=0)
+    settings = HostSettings(9, members(2, 3, 9), ("", 7000), preallocate=0)
     host = Host(network, disk, disk, settings, lambda *_, **__: Letters(), pytest.fail, lambda: roles.append(None))
     host.start()
     disk.work()
     assert network.dialled == ["10.0.0.2", "10.0.0.3"]
     network.go()
     for message in (Prepare(OLD, 0, 0, 0), AcceptSync(OLD, 1, (configuration(2, 3, 4, 9),), 0)):
-        host.received(2, b"".join(wire.pack(GROUP, message)))
-    host.touch(host.groups[2])
+        host.received(2, b"".join(wire.pack(message)))
+    host.touch()
     network.go()
     host.stop()
     assert (network.dialled[2:], len(roles), network.ports) == (["10.0.0.4"], 1, {})
@@ -275,4 +270,4 @@ def test_recovered_log_counts_for_the_next_snapshot() -> None:
     node.follow(OLD, commands("abcd"), 0)
     node = node.restarted()
     node.follow(OLD, commands("abcd"), 1)
-    assert snapshots.indices(node.snapshot_disk, GROUP) == [1]
+    assert snapshots.indices(node.snapshot_disk) == [1]

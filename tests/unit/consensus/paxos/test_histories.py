@@ -1,7 +1,7 @@
 """A host beside members that have lost or rolled back their disks (docs/decisions/0045)."""
 
 import pytest
-from tests.unit.consensus.paxos.harness import GROUP, NEW, OLD, Node, commands, only
+from tests.unit.consensus.paxos.harness import NEW, OLD, Node, commands, only
 
 from quorate.common.disk import Write
 from quorate.consensus.paxos import wire
@@ -34,7 +34,7 @@ def restarted_with_log(*voters: int) -> Node:
 
 def announce(node: Node, sender: int, *voters: int) -> None:
     history = TermHistory((Term(1, THEIRS, NEW, 0, voters),), 9)
-    node.deliver(sender, wire.pack_item(GROUP, wire.HISTORY, [history.pack()]))
+    node.deliver(sender, wire.pack_item(wire.HISTORY, [history.pack()]))
     node.run()
 
 

@@ -2,7 +2,6 @@
 
 import pytest
 from tests.unit.consensus.paxos.harness import (
-    GROUP,
     LEASE,
     NEW,
     NEWER,
@@ -124,7 +123,7 @@ def test_service_leads_only_when_it_has_applied_all_earlier_entries(
     node.follow(OLD, commands("abcd"), 0)
     ballot = node.establish()
     node.service.roles.clear()
-    node.deliver(2, wire.pack(GROUP, Accepted(ballot, 5)))
+    node.deliver(2, wire.pack(Accepted(ballot, 5)))
     node.group.handle(node.group.drain().events)
     assert (node.service.state, node.group.leading) == ("a", False)
     if deposed:
@@ -165,7 +164,7 @@ def test_stopped_host_sends_nothing() -> None:
     node = Node()
     node.follow(OLD, (), 0)
     node.take(2)
-    node.deliver(2, wire.pack(GROUP, ReadRequest(1)))
+    node.deliver(2, wire.pack(ReadRequest(1)))
     node.host.stop()
     node.run()
     assert node.sent == {}
@@ -239,9 +238,9 @@ def test_removal_is_reported_when_it_is_chosen() -> None:
     node = Node()
     ballot = node.lead()
     results: list[QuorateError | None] = []
-    node.host.remove_member(GROUP, 3, LEASE, results.append)
+    node.host.remove_member(3, LEASE, results.append)
     node.run()
-    node.host.remove_member(GROUP, 3, LEASE, results.append)
+    node.host.remove_member(3, LEASE, results.append)
     node.run()
     assert (node.log.members, node.group.membership(), results) == (members(1, 2), (2, False), [])
     node.receive(2, Accepted(ballot, 2))
@@ -252,7 +251,7 @@ def test_member_is_added_when_it_has_the_log_and_reported_when_that_is_chosen() 
     node = Node()
     ballot = node.lead()
     results: list[QuorateError | None] = []
-    node.host.add_member(GROUP, members(4)[0], LEASE, results.append)
+    node.host.add_member(members(4)[0], LEASE, results.append)
     node.receive(4, Promise(ballot, 0, 0, 0, 1, ()))
     assert node.log.sids == (1, 2, 3)
     node.receive(4, Accepted(ballot, 1))

@@ -21,55 +21,46 @@ from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Jo
 from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
 
-State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
+State = tuple[int, int, int, int, tuple[PaxosEntry, ...]]
 
 
 class Model:
-    """The expected logs of the groups."""
+    """The expected log."""
 
-    def __init__(self, groups: int) -> None:
-        self.promised = [0] * groups
-        self.accepted = [0] * groups
-        self.base = [0] * groups
-        self.entries: list[list[PaxosEntry]] = [[] for _ in range(groups)]
-        """The entries of each group, starting at index 1."""
+    def __init__(self) -> None:
+        self.promised = self.accepted = self.base = 0
+        self.entries: list[PaxosEntry] = []
+        """The entries, starting at index 1."""
 
-    def carry_out(self, group: int, write: Write) -> None:
-        entries = self.entries[group]
+    def carry_out(self, write: Write) -> None:
+        entries = self.entries
         if isinstance(write, StorePromise):
-            self.promised[group] = write.ballot
+            self.promised = write.ballot
         elif isinstance(write, AdoptLog):
-            self.promised[group] = self.accepted[group] = write.ballot
+            self.promised = self.accepted = write.ballot
             entries[write.first - 1 :] = write.entries
         elif isinstance(write, AppendLog):
             entries += write.entries
         else:
-            self.base[group] = write.index
+            self.base = write.index
             entries += [PaxosEntry(0, b"by a snapshot")] * (write.index - len(entries))
 
     def state(self) -> State:
-        return tuple(
-            (promised, accepted, base, len(entries), tuple(entries[base:]))
-            for promised, accepted, base, entries in zip(
-                self.promised, self.accepted, self.base, self.entries, strict=True
-            )
-        )
+        return self.promised, self.accepted, self.base, len(self.entries), tuple(self.entries[self.base :])
 
 
-def state_of(found: dict[int, GroupLog], groups: int) -> State:
-    logs = [found.get(group, GroupLog()) for group in range(groups)]
-    return tuple((log.promised, log.accepted, log.base, log.last, tuple(log.entries)) for log in logs)
+def state_of(log: GroupLog) -> State:
+    return log.promised, log.accepted, log.base, log.last, tuple(log.entries)
 
 
 class Run:
     def __init__(self, seed: int) -> None:
         self.stream = RandomStream(seed, "journal")
-        self.groups = self.stream.between(1, 3)
         self.scheduler = Scheduler()
         self.files = VirtualFiles(RandomStream(seed, "files"))
         self.disk = VirtualDisk(self.scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
         self.disk.on_step = self.stepped
-        self.model = Model(self.groups)
+        self.model = Model()
         self.states = [self.model.state()]
         self.reported = 0
         self.steps_left = -1
@@ -95,7 +86,7 @@ class Run:
             self.disk, segment=stream.choice((1000, 5000)), preallocate=stream.choice((0, 4096, 64 << 10))
         )
         found, _ = self.journal.recover()
-        self.recovered(state_of(found, self.groups))
+        self.recovered(state_of(found))
         self.steps_left = stream.log_uniform(1, 100)
         for _ in range(stream.between(5, 40)):
             if self.alive:
@@ -118,21 +109,19 @@ class Run:
         self.states = self.states[self.reported : at + 1]
         self.reported = 0
         self.journal.settle(partial(self.done, len(self.states) - 1, self.journal))
-        for group, (promised, accepted, base, last, entries) in enumerate(state):
-            model = self.model
-            model.promised[group], model.accepted[group], model.base[group] = promised, accepted, base
-            model.entries[group] = [*[PaxosEntry(0, b"snapshot")] * base, *entries]
-            assert len(model.entries[group]) == last
+        model = self.model
+        model.promised, model.accepted, model.base, last, entries = state
+        model.entries = [*[PaxosEntry(0, b"snapshot")] * model.base, *entries]
+        assert len(model.entries) == last
 
     def write(self) -> None:
         """Write a batch. Each of its writes produces a state that a crash may leave behind."""
-        writes: list[tuple[int, Write]] = []
+        writes: list[Write] = []
         for _ in range(self.stream.between(1, 4)):
-            group = self.stream.between(0, self.groups - 1)
-            write = self.any_write(group)
-            self.model.carry_out(group, write)
+            write = self.any_write()
+            self.model.carry_out(write)
             self.states.append(self.model.state())
-            writes.append((group, write))
+            writes.append(write)
         self.journal.write(writes, partial(self.done, len(self.states) - 1, self.journal))
 
     def done(self, count: int, journal: Journal, error: StorageError | None) -> None:
@@ -143,15 +132,15 @@ class Run:
             journal.remove_old(lambda error: None)
             self.removed += before - journal.segments
 
-    def any_write(self, group: int) -> Write:
+    def any_write(self) -> Write:
         stream, model = self.stream, self.model
         kind = stream.between(0, 9)
-        last, base = len(model.entries[group]), model.base[group]
+        last, base = len(model.entries), model.base
         if kind == 0:
-            return StorePromise(model.promised[group] + stream.between(1, 9), 1)
+            return StorePromise(model.promised + stream.between(1, 9), 1)
         if kind == 1:
             first = stream.between(base + 1, last + 1)
-            return AdoptLog(model.promised[group] + 1, first, self.entries(stream.between(0, 5)), 1)
+            return AdoptLog(model.promised + 1, first, self.entries(stream.between(0, 5)), 1)
         if kind == 2:
             return Install(stream.between(base, last + stream.choice((0, 0, 5))), 1)
         return AppendLog(self.entries(stream.between(1, 3)), 1)
@@ -187,7 +176,7 @@ class Files:
         self.files = VirtualFiles(RandomStream(1, "files"))
         self.disk = VirtualDisk(self.scheduler, RandomStream(1, "disk"), self.files, MILLISECOND)
 
-    def journal(self, writes: Sequence[Sequence[tuple[int, Write]]] = (), **settings: int) -> Journal:
+    def journal(self, writes: Sequence[Sequence[Write]] = (), **settings: int) -> Journal:
         self.disk.open(lambda call: call())
         journal = Journal(self.disk, preallocate=0, folder="data", **settings)
         journal.recover()
@@ -199,7 +188,7 @@ class Files:
             assert results == [None]
         return journal
 
-    def recover(self) -> tuple[dict[int, GroupLog], list[str]]:
+    def recover(self) -> tuple[GroupLog, list[str]]:
         self.disk.open(lambda call: call())
         return Journal(self.disk, folder="data").recover()
 
@@ -214,7 +203,7 @@ def append(*payloads: bytes) -> AppendLog:
 
 def test_bit_flip_in_acknowledged_record_is_reported_as_corruption() -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))], [(1, append(b"second"))], [(1, append(b"third"))]])
+    files.journal([[append(b"first")], [append(b"second")], [append(b"third")]])
     size = files.disk.size(path_of(1))
     for offset in range(HEADER.size, size):
         byte = files.disk.read(path_of(1), offset, 1)[0]
@@ -222,15 +211,15 @@ def test_bit_flip_in_acknowledged_record_is_reported_as_corruption() -> None:
         with pytest.raises(CorruptionError, match=r"^data/journal/00000001: offset \d+: the record is invalid"):
             files.recover()
         files.change(offset, bytes([byte]))
-    assert [entry.payload for entry in files.recover()[0][1].entries] == [b"first", b"second", b"third"]
+    assert [entry.payload for entry in files.recover()[0].entries] == [b"first", b"second", b"third"]
 
 
 def test_lost_sector_is_corruption_unless_in_last_write() -> None:
     files = Files()
-    writes = [[(1, append(bytes([number]) * 2000))] for number in range(1, 5)]
+    writes = [[append(bytes([number]) * 2000)] for number in range(1, 5)]
     files.journal(writes)
     size = files.disk.size(path_of(1))
-    last = HEADER.size + 3 * (RECORD.size + 8 + 5 + 2000 + 1)
+    last = HEADER.size + RECORD.size + 40 + 1 + 3 * (RECORD.size + 8 + 5 + 2000 + 1)
     for sector in range(0, size, 512):
         offset = max(sector, HEADER.size)
         kept = files.disk.read(path_of(1), offset, 512 - offset % 512)
@@ -240,7 +229,7 @@ def test_lost_sector_is_corruption_unless_in_last_write() -> None:
                 files.recover()
         elif sector >= last:
             found, notes = files.recover()
-            assert found[1].last == 3
+            assert found.last == 3
             assert notes == [f"data/journal/00000001: torn record at offset {last}, cut"]
             return
         files.change(offset, kept)
@@ -249,13 +238,13 @@ def test_lost_sector_is_corruption_unless_in_last_write() -> None:
 
 def test_foreign_file_and_missing_segment_are_reported() -> None:
     files = Files()
-    files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
-    assert len(files.disk.list(FOLDER)) == 5
+    files.journal([[append(bytes(900))] for _ in range(6)], segment=1000)
+    assert len(files.disk.list(FOLDER)) == 6
     files.files.file(path_of(1)).write(0, b"something")
     with pytest.raises(UsageError, match="data/journal/00000001 is not a journal"):
         files.recover()
     files = Files()
-    files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
+    files.journal([[append(bytes(900))] for _ in range(6)], segment=1000)
     results: list[StorageError | None] = []
     files.disk.submit([Remove(path_of(2))], results.append)
     while not results:
@@ -267,56 +256,49 @@ def test_foreign_file_and_missing_segment_are_reported() -> None:
 def test_multi_record_adoption_is_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1000)
     files = Files()
-    files.journal([[(1, append(b"old", b"chosen"))]])
+    files.journal([[append(b"old", b"chosen")]])
     before = files.disk.size(path_of(1))
     entries = tuple(PaxosEntry(0, bytes([number]) * 600) for number in range(1, 8))
-    journal = files.journal([[(1, AdoptLog(7 << 16 | 1, 2, entries, 1))]])
+    journal = files.journal([[AdoptLog(7 << 16 | 1, 2, entries, 1)]])
     found, _ = files.recover()
-    assert found[1].entries == [PaxosEntry(0, b"old"), *entries]
-    assert found[1].accepted == 7 << 16 | 1
+    assert found.entries == [PaxosEntry(0, b"old"), *entries]
+    assert found.accepted == 7 << 16 | 1
     # The end of the adoption is lost. None of it is recovered, and its remains do not affect the next adoption.
     size = files.disk.size(path_of(1))
     cut = size - 512
     files.change(cut, bytes(size - cut))
     found, notes = files.recover()
     assert len(notes) == 1
-    assert found[1].entries == [PaxosEntry(0, b"old"), PaxosEntry(0, b"chosen")]
+    assert found.entries == [PaxosEntry(0, b"old"), PaxosEntry(0, b"chosen")]
     assert before < size
     del journal
-    files.journal([[(1, AdoptLog(9 << 16 | 1, 2, entries[:1], 1))]])
-    assert files.recover()[0][1].entries == [PaxosEntry(0, b"old"), entries[0]]
+    files.journal([[AdoptLog(9 << 16 | 1, 2, entries[:1], 1)]])
+    assert files.recover()[0].entries == [PaxosEntry(0, b"old"), entries[0]]
 
 
-@pytest.mark.parametrize("kept", [0, 1, 40, 61, 62, 68, 123])
-def test_segment_is_valid_only_with_complete_head_states(kept: int) -> None:
-    """A crash tears the two group states at the head of a new segment. Later writes must not lose either state.
-
-    Found by the simulation (seed 309635).
-    """
+@pytest.mark.parametrize("kept", [0, 1, 40, RECORD.size + 40, RECORD.size + 41, RECORD.size + 47])
+def test_segment_is_valid_only_with_a_complete_state(kept: int) -> None:
+    """A crash tears the head of a new segment. Later writes must not lose the state."""
     files = Files()
-    files.journal([[(1, append(bytes(600))), (2, append(b"of the second"))]])
-    files.journal([[(1, append(b"next"))]], segment=500)
+    files.journal([[StorePromise(7, 1), append(bytes(600))]])
+    files.journal([[append(b"next")]], segment=500)
     assert files.disk.list(FOLDER) == ["00000001", "00000002"]
-    assert 2 * (RECORD.size + 40 + 1) == 124
     cut = HEADER.size + kept
     files.change(cut, bytes(files.disk.size(path_of(2)) - cut), 2)
-    files.journal([[(1, append(b"again"))], [(1, Install(2, 3))]], segment=500)
-    found, _ = files.recover()
-    assert (found[1].base, found[1].last, found[2].last) == (2, 2, 1)
-    journal = files.journal([[(2, append(b"more")), (2, Install(2, 4))]], segment=500)
+    journal = files.journal([[append(b"again")], [Install(2, 3)]], segment=500)
     results: list[StorageError | None] = []
     journal.remove_old(results.append)
     while not results:
         files.scheduler.step()
     assert files.disk.list(FOLDER) == ["00000002"]
     found, _ = files.recover()
-    assert (found[1].base, found[1].last, found[2].base, found[2].last) == (2, 2, 2, 2)
+    assert (found.promised, found.base, found.last) == (7, 2, 2)
 
 
 def test_journal_truncated_before_watermark_is_corruption() -> None:
     files = Files()
-    watermark = files.journal([[(1, append(b"first"))], [(1, append(b"second"))]]).watermark()
-    assert Journal(files.disk).recover(watermark)[0][1].last == 2
+    watermark = files.journal([[append(b"first")], [append(b"second")]]).watermark()
+    assert Journal(files.disk).recover(watermark)[0].last == 2
     size = files.disk.size(path_of(1))
     for cut in reversed(range(size)):
         files.change(cut, bytes(size - cut))
@@ -338,10 +320,10 @@ def test_segment_starts_only_when_the_earlier_ones_are_durable_and_writes_keep_t
     disk = ManualDisk()
     journal = started(disk, segment=1000)
     for payload in (bytes(1000), b"second"):
-        journal.write([(1, append(payload))], lambda error: journal.write([(1, append(b"last"))], lambda error: None))
+        journal.write([append(payload)], lambda error: journal.write([append(b"last")], lambda error: None))
     assert journal.segments == 1
     disk.work()
-    assert [entry.payload for entry in Journal(disk).recover()[0][1].entries[1:]] == [b"second", b"last", b"last"]
+    assert [entry.payload for entry in Journal(disk).recover()[0].entries[1:]] == [b"second", b"last", b"last"]
 
 
 def test_waiting_writes_start_one_segment_at_a_time() -> None:
@@ -349,60 +331,60 @@ def test_waiting_writes_start_one_segment_at_a_time() -> None:
     journal = started(disk, segment=1000)
     segments: list[int] = []
     for _ in range(3):
-        journal.write([(1, append(bytes(1000)))], lambda error: segments.append(journal.segments))
+        journal.write([append(bytes(1000))], lambda error: segments.append(journal.segments))
     disk.work()
     assert segments == [1, 2, 3]
 
 
 def test_torn_tail_is_cut_durably_before_the_next_write() -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))], [(1, append(bytes(100)))]])
+    files.journal([[append(b"first")], [append(bytes(100))]])
     files.files.file(path_of(1)).resize(files.disk.size(path_of(1)) - 1)
     disk, steps = ManualDisk(files.files), list[str]()
     disk.on_step = steps.append
     disk.submit([], lambda error: None)  # a busy disk puts everything that follows in one batch
-    started(disk).write([(1, append(b"next"))], lambda error: None)
+    started(disk).write([append(b"next")], lambda error: None)
     disk.work()
     assert steps.index("truncated") < steps.index("synced") < steps.index("write")
 
 
 def test_late_record_of_an_older_snapshot_does_not_lower_the_base() -> None:
     files = Files()
-    files.journal([[(1, append(b"a", b"b", bytes(1000))), (1, Install(2, 1)), (1, Install(1, 1))]] * 2, segment=1000)
-    assert files.recover()[0][1].base == 2
+    files.journal([[append(b"a", b"b", bytes(1000)), Install(2, 1), Install(1, 1)]] * 2, segment=1000)
+    assert files.recover()[0].base == 2
 
 
 def test_recovered_journal_settles_when_its_file_and_its_name_are_durable() -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))]])
+    files.journal([[append(b"first")]])
     disk = ManualDisk()
     disk.make_folder(FOLDER)
     disk.files.get_or_create(path_of(1)).write(0, files.disk.read(path_of(1)))
     survivors: list[VirtualFiles] = []
     started(disk).settle(lambda error: survivors.append(after_power_loss(disk.files)))
     disk.work()
-    assert Journal(ManualDisk(survivors[0])).recover()[0][1].last == 1
+    assert Journal(ManualDisk(survivors[0])).recover()[0].last == 1
 
 
 def test_failed_write_does_not_advance_the_watermark() -> None:
     disk = ManualDisk()
     journal = started(disk)
     disk.files.syncs_to_fail = 1
-    journal.write([(1, append(b"lost"))], lambda error: None)
+    journal.write([append(b"lost")], lambda error: None)
     disk.work()
     assert not journal.is_on_disk
-    assert Journal(ManualDisk()).recover(journal.watermark()) == ({}, [])
+    assert Journal(ManualDisk()).recover(journal.watermark())[0].last == 0
 
 
 def three_segments() -> tuple[Files, Journal]:
-    """Return a journal with one entry of group 1 in each of three segments."""
+    """Return a journal with one entry in each of three segments."""
     files = Files()
-    return files, files.journal([[(1, append(bytes(1000)))] for _ in range(3)], segment=1000)
+    return files, files.journal([[append(bytes(1000))] for _ in range(3)], segment=1000)
 
 
 def test_watermark_follows_the_journal_into_a_new_segment() -> None:
     files, journal = three_segments()
-    assert Journal(files.disk).recover(journal.watermark())[0][1].last == 3
+    assert Journal(files.disk).recover(journal.watermark())[0].last == 3
     files.files.remove(path_of(3))
     with pytest.raises(CorruptionError, match="watermark"):
         Journal(files.disk).recover(journal.watermark())
@@ -410,8 +392,8 @@ def test_watermark_follows_the_journal_into_a_new_segment() -> None:
 
 def test_segment_numbers_are_hexadecimal() -> None:
     files = Files()
-    files.journal([[(1, append(bytes(100)))] for _ in range(17)], segment=100)
-    assert files.recover()[0][1].last == 17
+    files.journal([[append(bytes(100))] for _ in range(17)], segment=100)
+    assert files.recover()[0].last == 17
 
 
 @pytest.mark.parametrize(
@@ -438,23 +420,22 @@ def test_oldest_segment_must_not_be_missing_without_a_snapshot() -> None:
         files.recover()
 
 
-def test_segment_without_the_state_of_a_group_is_corruption() -> None:
-    """The group would lose its promise when the earlier segments are removed."""
+def test_segment_without_its_state_is_corruption() -> None:
+    """The member would lose its promise when the earlier segments are removed."""
     files = Files()
-    files.journal([[(1, append(bytes(1000))), (2, StorePromise(7, 1))], [(2, append(b"next"))]], segment=1000)
-    state = RECORD.size + 40 + 1
-    rest = files.disk.read(path_of(2), HEADER.size + 2 * state)
-    files.files.file(path_of(2)).resize(HEADER.size + state)
-    files.change(HEADER.size + state, rest, 2)
-    with pytest.raises(CorruptionError, match="the state of group 2 is missing"):
+    files.journal([[append(bytes(1000)), StorePromise(7, 1)], [append(b"next")]], segment=1000)
+    rest = files.disk.read(path_of(2), HEADER.size + RECORD.size + 40 + 1)
+    files.files.file(path_of(2)).resize(HEADER.size)
+    files.change(HEADER.size, rest, 2)
+    with pytest.raises(CorruptionError, match="the STATE record is missing"):
         files.recover()
 
 
-@pytest.mark.parametrize("version", [1, 3])
+@pytest.mark.parametrize("version", [2, 4])
 def test_journal_of_another_format_is_refused(version: int) -> None:
     files, _ = three_segments()
     files.change(8, version.to_bytes(4))
-    with pytest.raises(UsageError, match=f"of format {version}, expected format 2"):
+    with pytest.raises(UsageError, match=f"of format {version}, expected format 3"):
         files.recover()
 
 
@@ -467,9 +448,9 @@ def test_copy_of_another_segment_is_corruption(source: int) -> None:
 
 
 def records(writes: Sequence[Write]) -> tuple[bytes, list[bytes]]:
-    """Return the header and the records of a segment with these writes of group 1."""
+    """Return the header and the records of a segment with these writes."""
     files = Files()
-    files.journal([[(1, write) for write in writes]])
+    files.journal([writes])
     data, found = files.disk.read(path_of(1), HEADER.size), []
     while data:
         size = RECORD.size + RECORD.unpack_from(data)[0] + 1
@@ -498,20 +479,20 @@ def test_missing_or_repeated_record_is_corruption(
     """Only an adoption that a crash has interrupted may be incomplete, and may start again."""
     monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1)
     header, found = records([append(b"a"), append(b"b"), AdoptLog(7, 3, append(b"c", b"d").entries, 1)])
-    named = dict(zip(("append1", "append2", "part1", "part2", "adopt"), found, strict=True))
+    named = dict(zip(("state", "append1", "append2", "part1", "part2", "adopt"), found, strict=True))
     disk = ManualDisk()
     disk.make_folder(FOLDER)
-    disk.files.get_or_create(path_of(1)).write(0, header + b"".join(named[name] for name in order.split()))
+    disk.files.get_or_create(path_of(1)).write(0, header + b"".join(named[name] for name in ("state", *order.split())))
     if recovered is None:
         with pytest.raises(CorruptionError):
             Journal(disk).recover()
     else:
-        assert b"".join(entry.payload for entry in Journal(disk).recover()[0][1].entries) == recovered
+        assert b"".join(entry.payload for entry in Journal(disk).recover()[0].entries) == recovered
 
 
 def forged(kind: int, body: bytes) -> bytes:
-    """Return a record of group 1 with valid checksums."""
-    head = RECORD.pack(len(body), 1, kind, 0, crc32(body), 0)[:-4]
+    """Return a record with valid checksums."""
+    head = RECORD.pack(len(body), kind, 0, crc32(body), 0)[:-4]
     return head + crc32(head).to_bytes(4) + body + b"\xff"
 
 
@@ -527,7 +508,7 @@ def forged(kind: int, body: bytes) -> bytes:
 )
 def test_record_with_valid_checksums_and_invalid_content_is_corruption(kind: int, body: bytes, problem: str) -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))]])
+    files.journal([[append(b"first")]])
     files.change(files.disk.size(path_of(1)), forged(kind, body))
     with pytest.raises(CorruptionError, match=problem):
         files.recover()
@@ -544,32 +525,32 @@ def test_record_with_valid_checksums_and_invalid_content_is_corruption(kind: int
 )
 def test_next_segment_starts_with_the_result_of_each_write(write: Write, state: tuple[int, ...]) -> None:
     files = Files()
-    files.journal([[(1, append(b"first")), (1, write)], [(2, append(b"other"))]], segment=1)
-    logs, notes = files.recover()
-    assert (logs[1].promised, logs[1].accepted, logs[1].base, logs[1].last, logs[1].decided) == state
+    files.journal([[append(b"first"), write], [StoreDecided(state[4])]], segment=1)
+    log, notes = files.recover()
+    assert (log.promised, log.accepted, log.base, log.last, log.decided) == state
     assert (files.disk.exists(path_of(2)), notes) == (True, [])
 
 
-def test_segment_stays_until_the_snapshots_of_all_its_groups_cover_it() -> None:
+def test_segment_stays_until_a_snapshot_covers_it() -> None:
     disk = ManualDisk()
     journal = started(disk, segment=1)
     needed = []
-    for writes in ([(1, append(b"a")), (2, append(b"b"))], [(1, Install(1, 1))], [(2, Install(1, 1))]):
+    for writes in ([append(b"a", b"b")], [Install(1, 1)], [Install(2, 1)]):
         journal.write(writes, lambda error: None)
         disk.work()
         journal.remove_old(lambda error: None)
         disk.work()
-        needed.append((journal.oldest_needed_by(), disk.exists(path_of(1))))
-    assert needed == [([], True), ([2], True), ([], False)]
+        needed.append((journal.needs_oldest, disk.exists(path_of(1))))
+    assert needed == [(False, True), (True, True), (False, False)]
 
 
 def test_adoption_may_replace_entries_of_a_removed_segment() -> None:
     files = Files()
     adopted = (PaxosEntry(0, b"x"), PaxosEntry(0, b"y"))
     writes: list[Write] = [append(b"a", b"b"), AdoptLog(7, 1, adopted, 1)]
-    files.journal([[(1, write)] for write in writes], segment=1)
+    files.journal([[write] for write in writes], segment=1)
     files.files.remove(path_of(1))
-    log = files.recover()[0][1]
+    log = files.recover()[0]
     assert (log.start, tuple(log.entries)) == (0, adopted)
 
 
@@ -580,7 +561,7 @@ def test_unsynced_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     submitted: list[disks.Done] = []
     monkeypatch.setattr(disk, "submit", lambda operations, done: submitted.append(done))
     for _ in range(3):
-        journal.write([(1, append(bytes(400)))], lambda error: None)
+        journal.write([append(bytes(400))], lambda error: None)
     assert len(submitted) == 2
     submitted[0](None)
     assert len(submitted) == 3
@@ -596,7 +577,7 @@ def test_each_segment_grows_in_steps_and_is_on_disk_after_its_first_write() -> N
     assert (settled, journal.is_on_disk, disk.list(FOLDER)) == ([None], False, [])
     sizes = []
     for size in (100, 5000, 5000, 100):
-        journal.write([(1, append(bytes(size)))], lambda error: None)
+        journal.write([append(bytes(size))], lambda error: None)
         disk.work()
         sizes.append((disk.size(path_of(journal.segments)), journal.is_on_disk))
     assert sizes == [(8192, True), (16384, True), (16384, True), (8192, True)]
@@ -604,10 +585,10 @@ def test_each_segment_grows_in_steps_and_is_on_disk_after_its_first_write() -> N
 
 def test_other_files_in_the_folder_are_ignored() -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))]])
+    files.journal([[append(b"first")]])
     for name in ("cafe", "lostfile"):
         files.files.execute(disks.Write(f"{FOLDER}/{name}", 0, [b"x"]))
-    assert files.recover()[0][1].last == 1
+    assert files.recover()[0].last == 1
 
 
 @pytest.mark.parametrize(
@@ -621,16 +602,16 @@ def test_other_files_in_the_folder_are_ignored() -> None:
 )
 def test_segment_that_never_became_durable_is_replaced_by_the_next_write(content: bytes, notes: list[str]) -> None:
     files = Files()
-    files.journal([[(1, append(b"first"))]])
+    files.journal([[append(b"first")]])
     files.files.execute(disks.Write(path_of(2), 0, [content]))
     disk = ManualDisk(files.files)
     journal = Journal(disk, preallocate=0)
     assert journal.recover()[1] == notes
     disk.work()
     assert not disk.exists(path_of(2))
-    journal.write([(1, append(b"second"))], lambda error: None)
+    journal.write([append(b"second")], lambda error: None)
     disk.work()
-    assert (disk.exists(path_of(2)), files.recover()[0][1].last) == (True, 2)
+    assert (disk.exists(path_of(2)), files.recover()[0].last) == (True, 2)
 
 
 def test_short_file_of_another_format_is_refused() -> None:
@@ -644,6 +625,6 @@ def test_short_file_of_another_format_is_refused() -> None:
 def test_recovered_log_starts_after_the_snapshot_even_if_an_adoption_starts_before_it() -> None:
     files = Files()
     adopted = append(b"a", b"b", b"c").entries
-    files.journal([[(1, Install(2, 1)), (1, AdoptLog(7, 1, adopted, 1))]])
-    log = files.recover()[0][1]
+    files.journal([[Install(2, 1), AdoptLog(7, 1, adopted, 1)]])
+    log = files.recover()[0]
     assert (log.start, tuple(log.entries)) == (2, adopted[2:])

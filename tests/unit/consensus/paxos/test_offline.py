@@ -1,7 +1,7 @@
 """The state in the data directory of a stopped member."""
 
 import pytest
-from tests.unit.consensus.paxos.harness import GROUP, NOOP, OLD, Letters, Node, commands, members
+from tests.unit.consensus.paxos.harness import NOOP, OLD, Letters, Node, commands, members
 
 from quorate.consensus.paxos import offline, snapshots
 from quorate.consensus.paxos.journal import Journal
@@ -22,7 +22,7 @@ def stopped(snapshot_entries: int) -> Node:
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_state_is_the_snapshot_and_the_commands_after_it(has_snapshot: bool) -> None:
     disk, state = stopped(3 if has_snapshot else 9).journal_disk, Letters()
-    history, listed, rest = offline.read(disk, GROUP, Journal(disk).recover()[0][GROUP], state, "")
+    history, listed, rest = offline.read(disk, Journal(disk).recover()[0], state, "")
     assert history == TermHistory((TERM,), 5)
     assert (listed, state.state, rest) == (
         (members(1, 2, 3), "ab", [b"c"]) if has_snapshot else ((), "", [b"a", b"b", b"c"])
@@ -31,6 +31,6 @@ def test_state_is_the_snapshot_and_the_commands_after_it(has_snapshot: bool) -> 
 
 def test_trimmed_log_without_its_snapshot_is_corruption() -> None:
     disk = stopped(3).journal_disk
-    disk.files.remove(snapshots.path_of(GROUP, 3))
+    disk.files.remove(snapshots.path_of(3))
     with pytest.raises(CorruptionError, match="no snapshot covers the trimmed entries up to 2"):
-        offline.read(disk, GROUP, Journal(disk).recover()[0][GROUP], Letters(), "")
+        offline.read(disk, Journal(disk).recover()[0], Letters(), "")

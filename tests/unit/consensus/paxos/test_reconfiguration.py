@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from tests.unit.consensus.paxos.harness import GROUP, LEASE, NEW, OLD, Node, members, only
+from tests.unit.consensus.paxos.harness import LEASE, NEW, OLD, Node, members, only
 
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.members import pack
@@ -75,7 +75,7 @@ def test_member_that_does_not_catch_up_in_time_is_not_added(sid: int, progress: 
     for _ in range(20):
         node.group.propose(b"x")
     results: Results = []
-    node.host.add_member(GROUP, members(sid)[0], 2 * LEASE, results.append)
+    node.host.add_member(members(sid)[0], 2 * LEASE, results.append)
     node.run()
     if progress:
         node.receive(sid, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, progress))
@@ -96,7 +96,7 @@ def test_change_that_would_leave_no_quorum_is_refused() -> None:
     node.lead()
     node.host.link_down(3)
     results: Results = []
-    node.host.remove_member(GROUP, 2, LEASE, results.append)
+    node.host.remove_member(2, LEASE, results.append)
     node.run()
     assert (node.log.sids, kinds(results)) == ((1, 2, 3), [UsageError])
 
@@ -105,7 +105,7 @@ def test_removed_leader_reports_its_removal_as_done() -> None:
     node = Node()
     ballot = node.lead()
     results: Results = []
-    node.host.remove_member(GROUP, 1, LEASE, results.append)
+    node.host.remove_member(1, LEASE, results.append)
     node.run()
     for sid in (2, 3):
         node.receive(sid, Accepted(ballot, node.log.last))
@@ -119,7 +119,7 @@ def test_transfer_is_done_when_another_member_leads() -> None:
     node = Node()
     ballot = node.lead()
     results: Results = []
-    node.host.hand_over(GROUP, 3, results.append)
+    node.host.hand_over(3, results.append)
     assert not node.group.leading
     node.run()
     assert node.service.roles[-1] == (1, False, "")
@@ -135,7 +135,7 @@ def test_transfer_fails_if_the_successor_does_not_take_over() -> None:
     node = Node()
     ballot = node.lead()
     results: Results = []
-    node.host.hand_over(GROUP, 3, results.append)
+    node.host.hand_over(3, results.append)
     keep_leading(node, ballot, 700)
     assert ([*map(str, results)], node.group.leading) == (["member 3 did not become the leader"], True)
 
@@ -145,7 +145,7 @@ def test_successor_must_be_another_member(sid: int) -> None:
     node = Node()
     node.lead()
     results: Results = []
-    node.host.hand_over(GROUP, sid, results.append)
+    node.host.hand_over(sid, results.append)
     assert node.group.leading
     node.receive(3, Prepare(NEW, 0, 0, 0))
     assert kinds(results) == [UsageError]
@@ -159,9 +159,9 @@ def test_follower_forwards_changes_and_gets_each_result() -> None:
     ballot = leader.lead()
     added: Results = []
     others: Results = []
-    source.host.add_member(GROUP, members(4)[0], LEASE, added.append)
-    source.host.remove_member(GROUP, 3, LEASE, others.append)
-    source.host.hand_over(GROUP, 9, others.append)
+    source.host.add_member(members(4)[0], LEASE, added.append)
+    source.host.remove_member(3, LEASE, others.append)
+    source.host.hand_over(9, others.append)
     forward(source, leader)
     assert (added, kinds(others)) == ([], [QuorateError, UsageError])
     assert str(others[0]) == "another membership change is in progress"
@@ -175,24 +175,23 @@ def test_follower_forwards_changes_and_gets_each_result() -> None:
 def test_member_that_no_longer_leads_lets_the_caller_retry() -> None:
     source = follower()
     results: Results = []
-    source.host.remove_member(GROUP, 3, LEASE, results.append)
-    source.host.hand_over(GROUP, 3, results.append)
+    source.host.remove_member(3, LEASE, results.append)
+    source.host.hand_over(3, results.append)
     forward(source, follower())
     assert kinds(results) == [LocalProtocolError] * 2
 
 
-def test_change_fails_at_once_without_a_leader_or_a_group() -> None:
+def test_change_fails_at_once_without_a_leader() -> None:
     node = Node()
     results: Results = []
-    for group in (GROUP, GROUP + 1):
-        node.host.remove_member(group, 3, LEASE, results.append)
-    assert kinds(results) == [LocalProtocolError, UsageError]
+    node.host.remove_member(3, LEASE, results.append)
+    assert kinds(results) == [LocalProtocolError]
 
 
 def test_only_the_first_response_of_the_leader_counts() -> None:
     node = follower()
     results: Results = []
-    node.host.remove_member(GROUP, 3, LEASE, results.append)
+    node.host.remove_member(3, LEASE, results.append)
     (request,) = node.take_items(2, wire.CHANGE)
     done = request[:8] + b"\0"
     node.receive_item(3, wire.CHANGED, done)
@@ -206,7 +205,7 @@ def test_forwarded_changes_are_bounded_and_fail_with_the_connection_to_the_leade
     node = follower()
     results: Results = []
     for _ in range(1001):
-        node.host.remove_member(GROUP, 3, LEASE, results.append)
+        node.host.remove_member(3, LEASE, results.append)
     node.host.link_down(3)
     assert [*map(str, results)] == ["too many membership changes are in progress"]
     for _ in range(2):

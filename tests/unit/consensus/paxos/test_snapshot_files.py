@@ -21,9 +21,8 @@ from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.consensus.terms import Term
 from quorate.errors import CorruptionError, QuorateError, StorageError, UsageError
 
-GROUP = 1
 INDEX = 7
-FOLDER = snapshots.folder_of(GROUP)
+FOLDER = snapshots.FOLDER
 
 
 class Member:
@@ -44,7 +43,7 @@ class Member:
         self.host, self.peer = Mock(env=self.env, snapshot_disk=self.disk), Mock()
         self.host.in_conflict.return_value = False
         self.peer.acceptor.log.decided = 0
-        self.group = Group(self.host, GROUP, Limits(), "")
+        self.group = Group(self.host, Limits(), "")
         self.group.peer, self.group.service = self.peer, MagicMock()
 
     def until(self, condition: Callable[[], bool]) -> None:
@@ -75,9 +74,9 @@ class Member:
 def snapshot_bytes(index: int) -> bytes:
     writer = Member()
     pieces = iter([b"piece of %d" % index] * 3)
-    snapshots.Writer(writer.env, writer.disk, GROUP, index, (PaxosMember(1, {}),), pieces, set, Mock())
+    snapshots.Writer(writer.env, writer.disk, index, (PaxosMember(1, {}),), pieces, set, Mock())
     writer.settle()
-    return writer.disk.read(snapshots.path_of(GROUP, index))
+    return writer.disk.read(snapshots.path_of(index))
 
 
 def test_complete_download_is_installed_before_another_one_starts() -> None:
@@ -89,7 +88,7 @@ def test_complete_download_is_installed_before_another_one_starts() -> None:
     member.settle()
     assert [call.args[0] for call in member.host.send_item.call_args_list] == [2]
     assert member.group.applied == INDEX
-    assert member.disk.read(snapshots.path_of(GROUP, INDEX)) == snapshot_bytes(INDEX)
+    assert member.disk.read(snapshots.path_of(INDEX)) == snapshot_bytes(INDEX)
 
 
 @pytest.mark.parametrize("part", ["header", "piece"])
@@ -108,14 +107,14 @@ def test_member_stops_if_it_cannot_read_a_download(part: str) -> None:
 @pytest.mark.parametrize("has_older", [False, True])
 def test_cleanup_makes_the_newest_snapshot_durable_before_it_removes_another(has_older: bool) -> None:
     """The previous process was killed between the rename of the newest snapshot and the fsync of the directory."""
-    old, new, temporary = snapshots.path_of(GROUP, 1), snapshots.path_of(GROUP, 2), snapshots.download_path(GROUP)
+    old, new, temporary = snapshots.path_of(1), snapshots.path_of(2), snapshots.DOWNLOAD
     for seed in range(20):  # A power failure keeps unsynced changes at random.
         member = Member(seed)
         older: list[Operation] = [Write(old, 0, [b"old"]), Sync(old), Sync(FOLDER)] if has_older else []
         for operation in (*older, Write(temporary, 0, [b"new"]), Sync(temporary), Rename(temporary, new)):
             member.files.execute(operation)
         member.lose_power_after("removed")
-        snapshots.clean(member.disk, GROUP, Mock())
+        snapshots.clean(member.disk, Mock())
         member.settle()
         member.disk.crash(power_lost=True)
         assert member.disk.read(new) == b"new"
@@ -124,7 +123,7 @@ def test_cleanup_makes_the_newest_snapshot_durable_before_it_removes_another(has
 def reader_of(data: bytes) -> snapshots.Reader:
     disk = ManualDisk()
     disk.files.execute(Write("snapshot", 0, [data]))
-    return snapshots.Reader(disk, "snapshot", GROUP)
+    return snapshots.Reader(disk, "snapshot")
 
 
 @pytest.mark.parametrize(
@@ -132,8 +131,8 @@ def reader_of(data: bytes) -> snapshots.Reader:
     [
         (0, b"X", UsageError, "is not a snapshot"),
         (11, b"\7", UsageError, "a snapshot of format 7"),
-        (31, b"\0", CorruptionError, "invalid member list"),
-        (42, b"\x7f", CorruptionError, "expected at most 16777216"),
+        (27, b"\0", CorruptionError, "invalid member list"),
+        (38, b"\x7f", CorruptionError, "expected at most 16777216"),
     ],
 )
 def test_snapshot_of_another_format_is_refused_although_its_header_checksum_is_valid(
@@ -141,7 +140,7 @@ def test_snapshot_of_another_format_is_refused_although_its_header_checksum_is_v
 ) -> None:
     data = bytearray(snapshot_bytes(INDEX))
     data[offset : offset + 1] = byte
-    data[38:42] = crc32(data[:38]).to_bytes(4)
+    data[34:38] = crc32(data[:34]).to_bytes(4)
     with pytest.raises(error, match=problem):
         list(reader_of(bytes(data)).feed(Letters()))
 
@@ -151,13 +150,13 @@ def test_large_snapshot_is_written_and_read_in_steps() -> None:
     disk.make_folder(FOLDER)
     terms = (Term(1, 2, 3, 4, (5,)),)
     pieces = iter([b"x" * 200_000] * 3)
-    snapshots.Writer(clock, disk, GROUP, INDEX, (), pieces, set, lambda error: None, terms=terms)
+    snapshots.Writer(clock, disk, INDEX, (), pieces, set, lambda error: None, terms=terms)
     steps = 0
     while disk.work():
         clock.go()
         steps += 1
     assert steps == 3, "the header, two pieces, and the rest"
-    reader = snapshots.Reader(disk, snapshots.path_of(GROUP, INDEX), GROUP)
+    reader = snapshots.Reader(disk, snapshots.path_of(INDEX))
     restorer = Mock(assemble=lambda: [None, None])
     assert (len(list(reader.feed(restorer))), reader.terms) == (5, terms)
 
@@ -167,6 +166,6 @@ def test_snapshot_that_cannot_be_written_fails_at_once() -> None:
     disk.make_folder(FOLDER)
     disk.files.full = True
     errors: list[StorageError | None] = []
-    snapshots.Writer(Clock(), disk, GROUP, INDEX, (), iter([b"x"]), set, errors.append)
+    snapshots.Writer(Clock(), disk, INDEX, (), iter([b"x"]), set, errors.append)
     disk.work()
     assert [isinstance(error, StorageError) for error in errors] == [True]

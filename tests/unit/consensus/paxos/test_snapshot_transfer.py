@@ -16,13 +16,13 @@ from quorate.runtime.disk.file_disk import FileDisk
 def with_files(
     tmp_path: Path, indices: list[int], work: Callable[[FileDisk], None], kind: type[FileDisk] = FileDisk
 ) -> None:
-    """Run ``work`` on a disk with these snapshots of group 1. Each contains its index as text, ten times."""
+    """Run ``work`` on a disk with these snapshots. Each contains its index as text, ten times."""
 
     loop = asyncio.new_event_loop()
     disk = kind(str(tmp_path), loop)
-    disk.make_folder(snapshots.folder_of(1))
+    disk.make_folder(snapshots.FOLDER)
     for index in indices:
-        (tmp_path / snapshots.path_of(1, index)).write_bytes(b"%04d" % index * 10)
+        (tmp_path / snapshots.path_of(index)).write_bytes(b"%04d" % index * 10)
     try:
         work(disk)
     finally:
@@ -33,7 +33,7 @@ def with_files(
 def served(disk: FileDisk, index: int, offset: int, base: int = 0) -> tuple[int, int, int, bytes]:
     """Return the index, size, offset and data of the served chunk."""
     chunks: list[list[bytes] | StorageError] = []
-    header = snapshot_transfer.serve(disk, 1, snapshot_transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
+    header = snapshot_transfer.serve(disk, snapshot_transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
     while not chunks:
         disk._loop.run_until_complete(asyncio.sleep(0))
     (pieces,) = chunks
@@ -57,7 +57,7 @@ def test_serves_requested_or_newest_snapshot(tmp_path: Path) -> None:
         with pytest.raises(RemoteProtocolError, match="offset 41 of a snapshot of 40 bytes"):
             served(disk, 5, 41)
         with pytest.raises(RemoteProtocolError, match="3 bytes"):
-            snapshot_transfer.serve(disk, 1, b"abc", 8, 0, print)
+            snapshot_transfer.serve(disk, b"abc", 8, 0, print)
 
     with_files(tmp_path, [5, 9], work)
     with_files(tmp_path / "empty", [], _nothing)
@@ -73,8 +73,8 @@ def test_concurrently_removed_snapshot_falls_back_to_newest(tmp_path: Path) -> N
     class Overtaken(FileDisk):
         def list(self, folder: str) -> list[str]:
             found = super().list(folder)
-            (tmp_path / snapshots.path_of(1, 9)).write_bytes(b"0009" * 10)
-            (tmp_path / snapshots.path_of(1, 5)).unlink(missing_ok=True)
+            (tmp_path / snapshots.path_of(9)).write_bytes(b"0009" * 10)
+            (tmp_path / snapshots.path_of(5)).unlink(missing_ok=True)
             return found
 
     def work(disk: FileDisk) -> None:
@@ -85,7 +85,7 @@ def test_concurrently_removed_snapshot_falls_back_to_newest(tmp_path: Path) -> N
 
 def test_unreadable_snapshot_is_an_error(tmp_path: Path) -> None:
     def work(disk: FileDisk) -> None:
-        (tmp_path / snapshots.path_of(1, 7)).mkdir()
+        (tmp_path / snapshots.path_of(7)).mkdir()
         with pytest.raises(StorageError, match="snapshot-0000000000000007"):
             served(disk, 7, 0)
 
@@ -132,7 +132,7 @@ def test_retained_log_must_fit_in_one_message() -> None:
 def test_receiver_keeps_requesting_to_renew_hold(tmp_path: Path) -> None:
     async def main() -> None:
         disk = FileDisk(str(tmp_path), asyncio.get_running_loop())
-        disk.make_folder(snapshots.folder_of(1))
+        disk.make_folder(snapshots.FOLDER)
         requests: list[tuple[int, ...]] = []
         completed = asyncio.Event()
 
@@ -142,7 +142,7 @@ def test_receiver_keeps_requesting_to_renew_hold(tmp_path: Path) -> None:
         def failed(error: StorageError) -> None:
             raise error
 
-        incoming = snapshot_transfer.SnapshotDownload(disk, 1, 3, send_request, lambda path: completed.set(), failed)
+        incoming = snapshot_transfer.SnapshotDownload(disk, 3, send_request, lambda path: completed.set(), failed)
         incoming.request()
         incoming.chunk(3, pack(">QQQ", 9, 4, 0) + b"0009")
         await completed.wait()
@@ -161,12 +161,11 @@ class Download:
 
     def __init__(self) -> None:
         self.disk = ManualDisk()
-        self.disk.make_folder(snapshots.folder_of(1))
+        self.disk.make_folder(snapshots.FOLDER)
         self.requests: list[tuple[int, ...]] = []
         self.results: list[bytes | StorageError] = []
         self.download = snapshot_transfer.SnapshotDownload(
             self.disk,
-            1,
             3,
             lambda source, body: self.requests.append(snapshot_transfer.REQUEST.unpack(body)),
             lambda path: self.results.append(self.disk.read(path)),

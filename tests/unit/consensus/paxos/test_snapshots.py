@@ -2,7 +2,6 @@
 
 import pytest
 from tests.unit.consensus.paxos.harness import (
-    GROUP,
     NEW,
     NEWER,
     NOOP,
@@ -44,7 +43,7 @@ def test_snapshot_stores_the_members_at_its_index(decided: int, sids: tuple[int,
     node = Node(snapshot_entries=2)
     node.follow(OLD, (*commands("ab"), configuration(1, 2, 3, 4)), decided)
     assert node.log.sids == (1, 2, 3, 4)
-    reader = snapshots.Reader(node.snapshot_disk, snapshots.path_of(GROUP, decided), GROUP)
+    reader = snapshots.Reader(node.snapshot_disk, snapshots.path_of(decided))
     assert reader.members == members(*sids)
 
 
@@ -138,7 +137,7 @@ def test_snapshot_is_not_adopted_by_a_member_that_has_caught_up(decided: int) ->
 def test_snapshot_replaces_chosen_entries_that_are_not_applied_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 0)
     node = Node()
-    monkeypatch.setattr(node.host, "touch", lambda group: None)
+    monkeypatch.setattr(node.host, "touch", lambda: None)
     node.follow(OLD, commands("ab"), 2)
     node.group.handle(node.group.drain().events)
     node.receive(2, Behind(OLD, 3))
@@ -155,7 +154,7 @@ def test_download_is_not_overwritten_while_it_is_installed() -> None:
     node.receive(2, Prepare(OLD, 0, 0, 0), Behind(OLD, 2))
     node.deliver(2, chunk(2, snapshot_file(2, "ab", members(1, 2, 3))))
     node.snapshot_disk.work()
-    node.deliver(3, wire.pack(GROUP, Prepare(NEW, 0, 0, 0)), wire.pack(GROUP, Behind(NEW, 3)))
+    node.deliver(3, wire.pack(Prepare(NEW, 0, 0, 0)), wire.pack(Behind(NEW, 3)))
     node.group.handle(node.group.drain().events)
     node.deliver(3, chunk(3, snapshot_file(3, "abc", members(1, 2, 3))))
     node.run()
@@ -178,7 +177,7 @@ def test_damaged_download_is_not_installed() -> None:
     node = Node()
     node.download(OLD, 2, snapshot_file(2, "ab", members(1, 2, 3))[:-1] + b"?")
     assert (node.service.state, node.log.base, node.failures) == ("", 0, [])
-    assert snapshots.indices(node.snapshot_disk, GROUP) == []
+    assert snapshots.indices(node.snapshot_disk) == []
 
 
 def test_download_that_is_not_durable_is_not_adopted() -> None:
@@ -209,11 +208,11 @@ def test_recovery_completes_the_install_of_a_snapshot_beyond_the_log() -> None:
 def test_recovery_refuses_a_snapshot_that_is_missing_or_misnamed() -> None:
     node = Node(snapshot_entries=2, kept_entries=0)
     node.follow(OLD, commands("abc"), 2)
-    path = snapshots.path_of(GROUP, 2)
+    path = snapshots.path_of(2)
     for damage, message in (
         (Remove(path), "no snapshot covers the trimmed entries up to 2"),
-        (Rename(path, snapshots.path_of(GROUP, 1)), "does not match its name"),
-        (Rename(path, snapshots.path_of(GROUP, 3)), "does not match its name"),
+        (Rename(path, snapshots.path_of(1)), "does not match its name"),
+        (Rename(path, snapshots.path_of(3)), "does not match its name"),
     ):
         files = after_power_loss(node.files)
         files.execute(damage)
@@ -224,8 +223,8 @@ def test_recovery_refuses_a_snapshot_that_is_missing_or_misnamed() -> None:
 def stored(file: bytes, index: int = 2, disk: ManualDisk | None = None) -> ManualDisk:
     """Return a disk with ``file`` as the snapshot at ``index``. It is not synced."""
     disk = disk or ManualDisk()
-    disk.make_folder(snapshots.folder_of(GROUP))
-    disk.files.get_or_create(snapshots.path_of(GROUP, index)).write(0, file)
+    disk.make_folder(snapshots.FOLDER)
+    disk.files.get_or_create(snapshots.path_of(index)).write(0, file)
     return disk
 
 
@@ -234,7 +233,7 @@ def test_recovery_loads_the_newest_snapshot_and_syncs_it_before_it_removes_the_o
     for index, state in ((9, "a"), (10, "ab"), (16, "abc")):
         stored(snapshot_file(index, state, members(1, 2, 3)), index, disk)
     node = Node(disk.files)
-    assert snapshots.indices(disk, GROUP) == [16]
+    assert snapshots.indices(disk) == [16]
     assert node.service.state == node.restarted().service.state == "abc"
 
 
@@ -242,15 +241,15 @@ def test_install_removes_only_older_snapshots_that_are_not_held() -> None:
     disk = ManualDisk()
     for index in (1, 2, 3, 4):
         stored(b"snapshot", index, disk)
-    disk.files.get_or_create(snapshots.download_path(GROUP))
-    snapshots.install(disk, GROUP, 3, snapshots.download_path(GROUP), {1}, lambda error: None)
+    disk.files.get_or_create(snapshots.DOWNLOAD)
+    snapshots.install(disk, 3, snapshots.DOWNLOAD, {1}, lambda error: None)
     disk.work()
-    assert snapshots.indices(disk, GROUP) == [1, 3, 4]
+    assert snapshots.indices(disk) == [1, 3, 4]
 
 
 def load(file: bytes) -> str:
     restorer = Letters()
-    list(snapshots.Reader(stored(file), snapshots.path_of(GROUP, 2), GROUP).feed(restorer))
+    list(snapshots.Reader(stored(file), snapshots.path_of(2)).feed(restorer))
     return restorer.state
 
 
@@ -264,7 +263,6 @@ def test_every_damage_to_a_snapshot_is_detected() -> None:
     assert load(file) == "ab"
     head, first, second, end = file[:-26], file[-26:-17], file[-17:-8], file[-8:]
     damaged = [head + second + first + end, head + first + end, file + b"\0"]
-    damaged += [snapshot_file(2, "ab", members(1), group) for group in (GROUP - 1, GROUP + 1)]
     for at in range(len(file)):
         damaged += [file[:at], *[file[:at] + bytes([file[at] ^ bit]) + file[at + 1 :] for bit in (1, 128)]]
     for each in damaged:
@@ -305,7 +303,7 @@ def test_recovery_trims_the_journal_up_to_the_snapshot() -> None:
     node.follow(OLD, commands("abc"), 2)
     disk = stored(snapshot_file(2, "ab", members(1, 2, 3)), 2, ManualDisk(after_power_loss(node.files)))
     node = Node(disk.files, hold_snapshots=True)
-    assert Journal(node.journal_disk).recover()[0][GROUP].base == 2
+    assert Journal(node.journal_disk).recover()[0].base == 2
     node = node.restarted()
     assert (node.service.state, node.log.after(2)) == ("ab", commands("c"))
 

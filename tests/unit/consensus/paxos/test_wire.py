@@ -45,27 +45,19 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(ReadRequest, numbers),
     st.builds(ReadReply, numbers, st.integers(-1, (1 << 63) - 1)),
     st.builds(Nack, numbers, numbers),
+    st.builds(Heartbeat, numbers, numbers, numbers),
+    st.builds(HeartbeatReply, numbers, numbers),
 )
 
 
-@given(st.lists(st.tuples(st.integers(0, (1 << 32) - 1), messages), max_size=5), st.integers(1, 50))
-def test_messages_round_trip_under_any_fragmentation(sent: list[tuple[int, Message]], cut: int) -> None:
-    pieces = [piece for group, message in sent for piece in wire.pack(group, message)]
+@given(st.lists(messages, max_size=5), st.integers(1, 50))
+def test_messages_round_trip_under_any_fragmentation(sent: list[Message], cut: int) -> None:
+    pieces = [piece for message in sent for piece in wire.pack(message)]
     data = wire.frame(pieces)
     frames = wire.Frames()
     found = [frame for at in range(0, len(data), cut) for frame in frames.feed(data[at : at + cut])]
     assert len(found) == 1
-    assert [(group, wire.unpack(kind, body)) for group, kind, body in wire.items(found[0])] == sent
-
-
-@given(st.lists(st.tuples(st.integers(0, (1 << 32) - 1), numbers, numbers, numbers), max_size=5))
-def test_heartbeats_of_many_groups_are_one_item(rows: list[tuple[int, int, int, int]]) -> None:
-    beats = [(group, Heartbeat(ballot, number, decided)) for group, ballot, number, decided in rows]
-    replies = [(group, HeartbeatReply(ballot, number)) for group, ballot, number, _ in rows]
-    found = wire.items(wire.frame([*wire.pack_heartbeats(beats), *wire.pack_heartbeat_replies(replies)])[4:])
-    assert [kind for _, kind, _ in found] == [wire.HEARTBEATS, wire.HEARTBEAT_REPLIES]
-    assert wire.unpack_heartbeats(found[0][2]) == beats
-    assert wire.unpack_heartbeat_replies(found[1][2]) == replies
+    assert [wire.unpack(kind, body) for kind, body in wire.items(found[0])] == sent
 
 
 @given(st.integers(0, 20), st.binary(max_size=80))
@@ -73,7 +65,6 @@ def test_arbitrary_bytes_raise_only_protocol_errors(kind: int, body: bytes) -> N
     calls: tuple[Callable[[], object], ...] = (
         lambda: wire.unpack(kind, body),
         lambda: wire.items(body),
-        lambda: wire.unpack_heartbeats(body),
         lambda: unpack(body),
     )
     for call in calls:
@@ -85,7 +76,7 @@ def test_lengths_are_checked_before_buffering() -> None:
     with pytest.raises(RemoteProtocolError, match="a frame of 4294967295 bytes, expected at most"):
         wire.Frames().feed(b"\xff\xff\xff\xff")
     with pytest.raises(RemoteProtocolError, match="an item of 100 bytes where 1 are left"):
-        wire.items(struct.pack(">IBI", 1, wire.PROBE, 100) + b"x")
+        wire.items(struct.pack(">BI", wire.PROBE, 100) + b"x")
     with pytest.raises(RemoteProtocolError, match="an entry of kind 0 and 1000 bytes where 2 bytes are left"):
         wire.unpack(wire.ACCEPT, bytes(24) + struct.pack(">BI", 0, 1000) + b"xx")
     with pytest.raises(RemoteProtocolError, match="unknown kind 77"):
@@ -105,8 +96,8 @@ def test_members_are_packed_in_order_and_bounded() -> None:
 
 def test_accept_encoding() -> None:
     message = Accept(0x10001, 7, (PaxosEntry(0, b"ab"), PaxosEntry(1, b"")), 6)
-    assert wire.frame(wire.pack(5, message)).hex() == (
-        "0000002d" "00000005" "06" "00000024"
+    assert wire.frame(wire.pack(message)).hex() == (
+        "00000029" "06" "00000024"
         "0000000000010001" "0000000000000007" "0000000000000006"
         "00" "00000002" "6162" "01" "00000000"
     )  # fmt: skip
@@ -118,9 +109,7 @@ def test_accept_encoding() -> None:
         (lambda: wire.unpack(wire.ACCEPT, bytes(24 + 4)), "an entry of 4 bytes is shorter than its header"),
         (lambda: wire.unpack(wire.ACCEPT, bytes(24) + struct.pack(">BI", 3, 0)), "an entry of kind 3"),
         (lambda: wire.unpack(wire.LEAD, bytes(7)), "a message of kind 9 in 7 bytes"),
-        (lambda: wire.unpack_heartbeats(bytes(29)), "heartbeats in 29 bytes"),
-        (lambda: wire.unpack_heartbeat_replies(bytes(21)), "heartbeat replies in 21 bytes"),
-        (lambda: wire.items(bytes(8)), "an item of 8 bytes is shorter than its header"),
+        (lambda: wire.items(bytes(4)), "an item of 4 bytes is shorter than its header"),
     ],
 )
 def test_malformed_item_is_a_protocol_error(decode: Callable[[], object], problem: str) -> None:

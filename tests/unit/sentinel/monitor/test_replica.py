@@ -6,7 +6,7 @@ from tests.unit.sentinel.monitor_bench import ME, OUTSIDER
 from tests.unit.sentinel.strict_bench import StrictBench, saved_state
 
 from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.messages import Accept, Heartbeat, Kind, PaxosEntry, Probe, ballot_of
+from quorate.consensus.paxos.messages import Accept, Kind, PaxosEntry, Probe, ballot_of
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.agreement_state import Snapshot
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
@@ -21,15 +21,14 @@ def follower() -> Replica:
 
 
 def snapshot(last: int) -> list[bytes]:
-    return wire.pack_item(0, wire.SNAPSHOT_CHUNK, [Snapshot(last, (voter_of(ME, 1), SENDER), 1, b"new").pack()])
+    return wire.pack_item(wire.SNAPSHOT_CHUNK, [Snapshot(last, (voter_of(ME, 1), SENDER), 1, b"new").pack()])
 
 
 @pytest.mark.parametrize(
     ("pieces", "error"),
     [
-        (wire.pack(0, Probe(BALLOT + 1)), "belongs to member"),
-        (wire.pack(0, Accept(BALLOT, 2, (PaxosEntry(Kind.COMMAND, b"short"),), 1)), "an invalid entry"),
-        (wire.pack_heartbeats([(0, Heartbeat(BALLOT, 1, 1))] * 2), "2 heartbeats"),
+        (wire.pack(Probe(BALLOT + 1)), "belongs to member"),
+        (wire.pack(Accept(BALLOT, 2, (PaxosEntry(Kind.COMMAND, b"short"),), 1)), "an invalid entry"),
         (snapshot(1 << 62), "exceeds the limit"),
     ],
 )
@@ -57,7 +56,7 @@ def test_leader_takes_no_snapshot() -> None:
 
 def test_each_request_gets_one_snapshot() -> None:
     replica = follower()
-    replica.receive(SENDER.sid, b"".join(wire.pack_item(0, wire.SNAPSHOT_REQUEST, []) * 2))
+    replica.receive(SENDER.sid, b"".join(wire.pack_item(wire.SNAPSHOT_REQUEST, []) * 2))
     assert [sum(b"old" in body for _, body in replica.drain()[0]) for _ in range(2)] == [1, 0]
 
 

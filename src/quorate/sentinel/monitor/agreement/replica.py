@@ -8,11 +8,9 @@ from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import validation, wire
 from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.messages import SID_MAX, Chosen, Heartbeat, HeartbeatReply, Kind, Lagging, LeaderChange
-from quorate.consensus.paxos.messages import Message as PaxosMessage
+from quorate.consensus.paxos.messages import SID_MAX, Chosen, Kind, Lagging, LeaderChange
 from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.agreement_state import COMMAND, AgreementState, Snapshot, check_entries
 from quorate.sentinel.timings import ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN
 
@@ -92,7 +90,7 @@ class Replica:
     def receive(self, sid: int, body: bytes) -> None:
         """Handle the body of a packet from member ``sid``. Raises RemoteProtocolError."""
         bounds = validation.Bounds(self._env.wall_ms())
-        for _, kind, data in wire.items(body):
+        for kind, data in wire.items(body):
             if kind == wire.SNAPSHOT_REQUEST:
                 self._snapshot_requests = [*{*self._snapshot_requests, sid}]
             elif kind == wire.SNAPSHOT_CHUNK:
@@ -100,7 +98,7 @@ class Replica:
                 bounds.check_index(snapshot.last)
                 self._received_snapshot = snapshot
             else:
-                message = _unpack(kind, data)
+                message = wire.unpack(kind, data)
                 check_entries(validation.check(message, sid, self.voter.sid, bounds))
                 self.peer.receive(sid, message)
 
@@ -121,14 +119,14 @@ class Replica:
         if snapshot is not None:
             written |= self._drain_core(bodies)
         for sid in self._snapshot_requests:
-            bodies.append((sid, b"".join(wire.pack_item(0, wire.SNAPSHOT_CHUNK, [self._snapshot().pack()]))))
+            bodies.append((sid, b"".join(wire.pack_item(wire.SNAPSHOT_CHUNK, [self._snapshot().pack()]))))
         self._snapshot_requests.clear()
         return bodies, written or self._applied != before
 
     def _drain_core(self, bodies: list[tuple[int, bytes]]) -> bool:
         output = self.peer.drain()
         for sid, messages in output.messages.items():
-            bodies += [(sid, _pack(message)) for message in messages]
+            bodies += [(sid, b"".join(wire.pack(message))) for message in messages]
         for event in output.events:
             if isinstance(event, Chosen):
                 self._apply(event)
@@ -136,7 +134,7 @@ class Replica:
                 self.deposed |= self.role.ready
                 self.role = event
             elif isinstance(event, Lagging):
-                bodies.append((event.source, b"".join(wire.pack_item(0, wire.SNAPSHOT_REQUEST, []))))
+                bodies.append((event.source, b"".join(wire.pack_item(wire.SNAPSHOT_REQUEST, []))))
         return bool(output.writes)
 
     def _apply(self, chosen: Chosen) -> None:
@@ -147,20 +145,3 @@ class Replica:
                 if expected == self.version:
                     self.version, self.value = expected + 1, entry.payload[COMMAND.size :]
         self._applied += len(chosen.entries)
-
-
-def _pack(message: PaxosMessage) -> bytes:
-    if isinstance(message, Heartbeat):
-        return b"".join(wire.pack_heartbeats([(0, message)]))
-    if isinstance(message, HeartbeatReply):
-        return b"".join(wire.pack_heartbeat_replies([(0, message)]))
-    return b"".join(wire.pack(0, message))
-
-
-def _unpack(kind: int, data: bytes) -> PaxosMessage:
-    if kind not in (wire.HEARTBEATS, wire.HEARTBEAT_REPLIES):
-        return wire.unpack(kind, data)
-    rows = wire.unpack_heartbeats(data) if kind == wire.HEARTBEATS else wire.unpack_heartbeat_replies(data)
-    if len(rows) != 1:
-        raise RemoteProtocolError(f"{len(rows)} heartbeats in one item, expected 1")
-    return rows[0][1]
