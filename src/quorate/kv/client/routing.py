@@ -171,9 +171,9 @@ class Router:
         return await self.channel(self._candidate())
 
     async def ready(self, deadline: float, seconds: float) -> None:
-        """Wait until the members are known. Raises DeadlineExceededError, which names the time limit ``seconds``."""
+        """Wait until a member has responded. Raises DeadlineExceededError, which names the time limit ``seconds``."""
         pause = _PAUSE / SECOND
-        while not self.members:
+        while not self._channels:
             try:
                 await self._any()
             except ConnectionLostError as error:
