@@ -42,7 +42,6 @@ PRE_ENCRYPTED = 50
 SMALL, LARGE = bytes(100), bytes(100_000)
 SILENCE_SECONDS = 0.2
 """A response is considered complete after this long without more data."""
-HTTP = "GET /v1/kv/{}?raw HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 class Port(NamedTuple):
@@ -197,7 +196,6 @@ def servers(folder: Path) -> Iterator[list[Port]]:
         yield [
             Port("ZooKeeper", (a, pids["zookeeper"]), (b, pids["zookeeper"]), ZOOKEEPER_HANDSHAKE, ZOOKEEPER),
             Port("key-value store", (d, pids["plain"]), (g, pids["secure"]), STORE_HANDSHAKE, STORE),
-            Port("HTTP", (e, pids["plain"]), (h, pids["secure"]), b"", WEB),
             Port("sentinel", (i, pids["sentinel"]), (j, pids["sentinel"]), b"", SENTINEL),
             Port("Kafka", (m, pids["kafka"]), (n, pids["kafka"]), b"", KAFKA),
         ]
@@ -248,7 +246,6 @@ STORE = {
     "read of 100 kB": _store(wire.GET, wire.GET_HEAD.pack(0, 0) + b"large"),
     "write": _put(b"written", SMALL),
 }
-WEB = {"read": HTTP.format("small").encode(), "read of 100 kB": HTTP.format("large").encode()}
 SENTINEL = {"get-master-addr-by-name": command("sentinel", "get-master-addr-by-name", "m")}
 KAFKA = {
     "metadata": encode_request(Api.METADATA, 9, 1, "tls", {"topics": [{"name": "small"}]}),
@@ -259,7 +256,7 @@ KAFKA = {
 
 def fill(ports: Sequence[Port]) -> None:
     """Create the data that the read requests fetch."""
-    zookeeper, store, _, _, kafka = ports
+    zookeeper, store, _, kafka = ports
     with closing(Connection(zookeeper.plain[0], None, zookeeper.handshake)) as connection:
         for path, data in (("/small", SMALL), ("/large", LARGE), ("/written", SMALL)):
             connection.measure(_zookeeper(Op.CREATE, create_body(path, data)))

@@ -37,15 +37,16 @@ class Server(NamedTuple):
 @contextmanager
 def running(comparison: Comparison, original: str) -> Iterator[dict[str, Server]]:
     """Run one node of each kind for the block. ``original`` is CONSUL or EUREKA."""
+    limits = {"http_max_conns_per_client": resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS}
     with ExitStack() as stack:
         servers = {}
         for kind in comparison.kinds:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-registry-")))
             if kind != ORIGINAL:
-                nodes = stack.enter_context(RegistryNodes(folder, prefixes=[comparison.prefix(kind)]))
+                prefixes = [comparison.prefix(kind)]
+                nodes = stack.enter_context(RegistryNodes(folder, settings={"limits": limits}, prefixes=prefixes))
                 servers[kind] = Server(nodes.http[0], [nodes.nodes[0].process.pid])
             elif original == CONSUL:
-                limits = {"http_max_conns_per_client": resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS}
                 consul = stack.enter_context(Consul(folder / "consul", settings={"limits": limits}))
                 servers[kind] = Server(consul.http, [consul.pid])
             else:

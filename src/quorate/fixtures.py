@@ -182,14 +182,14 @@ def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"
 
 @pytest.fixture
 def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
-    """Return the key-value store, which also serves Consul's API."""
+    """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.kv.client``."""
     with _for_test(request, "kv") as cluster:
         yield cluster.kv
 
 
 @pytest.fixture
 def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
-    """Return the service registry. Clients connect to ``registry.consul`` or ``registry.eureka``."""
+    """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``."""
     with _for_test(request, "registry") as cluster:
         yield cluster.registry
 

@@ -1,22 +1,19 @@
 """Clusters from ``quorate.testing``, which every test uses unless CONTRIBUTING.md allows it a private launcher."""
 
-import urllib.request
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.support.ensembles import OURS, SETTINGS, Ensemble
 from tests.support.kv_status import TIMEOUT_S, agreed_leader
-from tests.support.processes import wait_until
 
 from quorate.cluster.child import DOWN
 from quorate.cluster.control_client import ControlClient
 from quorate.common.address import split_host_port
 from quorate.kv.client.sync import Client
-from quorate.testing import Cluster, Kv, KvService, RegistryService, ZooKeeper
+from quorate.testing import Cluster, KvService, Registry, RegistryService, ZooKeeper
 
 
 @contextmanager
@@ -27,23 +24,10 @@ def running_cluster(**services: Any) -> Iterator[Cluster]:
         services: The arguments of ``Cluster``.
     """
     with Cluster(**services) as cluster:
-        if "registry" in services:
-            for address in http_addresses(cluster.registry):
-                loaded = partial(_has_catalog, address, cluster.registry.token or "")
-                wait_until(loaded, 2 * TIMEOUT_S, f"{address} has loaded the catalog")
         try:
             yield cluster
         finally:
             _assert_no_crash(cluster)
-
-
-def _has_catalog(address: str, token: str) -> bool:
-    """Return whether the member has a current catalog. It counts as serving before that."""
-    try:
-        urllib.request.urlopen(f"http://{address}/v1/catalog/services?token={token}", timeout=TIMEOUT_S).close()
-    except OSError:
-        return False
-    return True
 
 
 def _assert_no_crash(cluster: Cluster) -> None:
@@ -55,9 +39,12 @@ def _assert_no_crash(cluster: Cluster) -> None:
         raise AssertionError(f"{name} exited by itself:\n{cluster.logs()[name].read_text(errors='replace')[-4000:]}")
 
 
-def steady_kv_spec(settings: Mapping[str, Any]) -> Kv:
-    """Return three members that keep their leader when the machine stalls. Consul's clients do not retry a write."""
-    return Kv(3, config={"election_timeout_ms": 10_000, **settings})
+def steady_registry_spec(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments for three servers that keep their leader when the machine stalls.
+
+    Consul's clients do not retry a write.
+    """
+    return {"registry": Registry(3, config={"performance.raft_multiplier": 10, **settings}), "zookeeper": 1}
 
 
 def zookeeper_spec(nodes: int = 1, settings: Mapping[str, str] | None = None) -> ZooKeeper:
@@ -104,7 +91,7 @@ def servers_of(ensemble: str) -> list[tuple[str, int]]:
 
 def http_addresses(service: KvService | RegistryService) -> list[str]:
     """Return each member's HTTP address, as ``host:port``."""
-    return service.consul.split(",")
+    return [f"127.0.0.1:{member.ports['http']}" for member in service.members]
 
 
 def store_client(store: KvService) -> Client:

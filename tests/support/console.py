@@ -18,6 +18,7 @@ from tests.support.processes import free_ports
 from tests.support.up import Up
 
 from quorate.console.query import url
+from quorate.inspection.consul import ConsulInspector
 from quorate.inspection.kafka import KafkaClient, NewRecord
 from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.kv.client.aio import Client as KvClient
@@ -98,6 +99,11 @@ async def _fill(at: Mapping[str, str]) -> None:
         await store.put(f"shop/{HOSTILE}", HUGE)
         await store.put(b"binary/\xff\0", b"behind a binary key")
         await asyncio.gather(*[store.put(f"shop/stock/{number:03}", b"1") for number in range(60)])
+    consul = ConsulInspector(at["consul"], timeout=60)
+    for key in ("shop/config", "shop/stock/001"):
+        await consul.put(key, DOCUMENT, 0, 0)
+    # Consul refuses unprintable characters in a path.
+    await consul.put("shop/" + "".join(filter(str.isprintable, HOSTILE)), b"", 0, 0)
     async with RegistryClient(at["consul"], timeout=60) as registry:
         await registry.define("web", port=8001, address="10.0.0.1", tags=["v2", HOSTILE], meta={"zone": HOSTILE})
         await registry.define("web", port=8002, address="10.0.0.2", check={"TTL": "1h", "Name": HOSTILE})

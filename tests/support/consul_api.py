@@ -8,14 +8,12 @@ from tests.support.registry import Member
 
 from quorate.net.http.message import Pending, Request, Response
 
-WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}
-
 
 class ConsulApi:
     """Consul's HTTP endpoints on one registry member, called without a socket."""
 
     def __init__(self, member: Member) -> None:
-        self._router = member.store.route
+        self._router = member.part.route
 
     def send(
         self, method: str, path: str, body: object = None, **query: str
@@ -39,7 +37,8 @@ class ConsulApi:
         return json.loads(found.body) if found.body else None
 
     async def register(self, port: int) -> None:
-        _, future = self.send("PUT", "agent/service/register", {"Name": "web", "Port": port})
+        entry = {"Node": "host", "Address": "10.0.0.5", "Service": {"Service": "web", "Port": port}}
+        _, future = self.send("PUT", "catalog/register", entry)
         assert (await future).status == 200
 
 

@@ -5,14 +5,15 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from tests.support.clusters import servers_of
 from tests.support.processes import free_ports
 
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.config.model import AgentConfig, ZooKeeperConfig
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.net.backlog import Backlog
-from quorate.node.store.config import KvConfig, RegistryConfig
+from quorate.node.consul.registry import RegistryPart
+from quorate.node.store.config import KvConfig
 from quorate.node.store.process import StorePart
 from quorate.registry.registry import Registry
 from quorate.runtime.disk.memory_disk import MemoryVolume
@@ -44,32 +45,32 @@ async def eventually(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.01)
 
 
+def _describe(member: PaxosMember) -> tuple[str, str]:
+    return f"node-{member.sid}", member.addresses["http"]
+
+
 class Member:
     """One member, which keeps its data from ``stop`` to the next ``start``. It has no HTTP port."""
 
     def __init__(self, sid: int, members: Members, ensemble: str, credentials: str) -> None:
         self._kv = KvConfig("", sid, "data", members, heartbeat_ms=50, election_timeout_ms=_ELECTION_TIMEOUT_MS)
-        servers = servers_of(ensemble) if ensemble else ()
-        self._config = RegistryConfig(
-            f"node-{sid}", self._kv.myself.addresses["http"], servers, credentials=credentials
-        )
+        self._config = AgentConfig(f"node-{sid}", zookeeper=ZooKeeperConfig(ensemble, credentials))
         self._volume = MemoryVolume(asyncio.get_running_loop())
         self.start()
 
     def start(self) -> None:
         env = AsyncioEnvironment(asyncio.get_running_loop())
-        self.store = StorePart(
-            env, env, self._kv, self._config, ACLS_DISABLED, Backlog(env), lambda role: None, self._volume.open
-        )
+        self.store = StorePart(env, env, self._kv, Backlog(env), lambda role: None, self._volume.open)
         self._listener = env.listen(*self._kv.address("client"), self.store.kv_server.accept)
-        assert self.store.registry is not None
-        self.registry: Registry = self.store.registry.registry
-        self.backend = self.store.registry.catalog
+        self.part = RegistryPart(env, self.store, self._config, _describe, ACLS_DISABLED, Backlog(env))
+        self.registry: Registry = self.part.registry
+        self.backend = self.part.catalog
 
     async def stop(self) -> None:
         if not self.registry.stopped:
             self._listener.close()
-            await call(lambda done: self.store.stop(partial(done, None)))
+            self.store.stop()
+            await call(lambda done: self.part.stop(partial(done, None)))
 
     def hold_write(self) -> asyncio.Future[Callable[[], None]]:
         """Hold back the member's next command, and return a future for the function that sends it."""

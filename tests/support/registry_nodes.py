@@ -1,43 +1,28 @@
-"""Registry nodes that run as processes of ``quorate serve``. They are the members of one store."""
+"""The servers of one cluster, as processes of ``quorate consul agent -server`` that a test controls directly."""
 
 import json
-import sys
 import urllib.request
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from tests.support.kv_status import agreed_leader
-from tests.support.processes import ServerProcess, free_ports, wait_until
+from tests.support.consul_agents import QUORATE, Agent
+from tests.support.processes import ServerProcess, wait_until
+
+from quorate.cluster.services.consul import STATUS_PATH
 
 START_SECONDS = 60
 
 
 class RegistryNode:
-    """One member, with its own ports. ``host`` and ``prefix`` put it into a network namespace."""
+    """The server ``node-<sid>``. ``address`` is that of its HTTP API."""
 
-    def __init__(self, folder: Path, sid: int, host: str, prefix: list[str] | None) -> None:
+    def __init__(self, sid: int, process: Agent) -> None:
         self.sid = sid
-        self.addresses = {
-            name: f"{host}:{port}" for name, port in zip(("peer", "client", "http"), free_ports(3), strict=True)
-        }
-        self.address = self.addresses["http"]
-        self.file = folder / f"node{sid}.toml"
-        self.process = ServerProcess(
-            [sys.executable, "-m", "quorate", "serve", str(self.file)], folder / f"node{sid}.log", prefix
-        )
-
-    def configure(self, members: Sequence["RegistryNode"], settings: str, extra: str) -> None:
-        """Write node.toml. The lines of ``settings`` follow ``[kv]``, and those of ``extra`` follow ``[registry]``."""
-        lines = ["[node]", f"id = {self.sid}", f'data_dir = "node{self.sid}"', 'hosts = ["registry.example"]']
-        # With the default timeout, a busy machine causes elections, which fail the writes that are in flight.
-        lines += ["[kv]", "election_timeout_ms = 1500", settings]
-        for member in members:
-            lines += ["[[kv.members]]", f"id = {member.sid}"]
-            lines += [f'{name} = "{address}"' for name, address in member.addresses.items()]
-        self.file.write_text("\n".join([*lines, "[registry]", extra]))
+        self.process = process
+        self.address = process.http
 
     def request(self, method: str, path: str, body: object = None, timeout: float = 30) -> Any:
         """Send a request and return its JSON body, or None if the body is empty. Raises OSError on failure."""
@@ -48,37 +33,32 @@ class RegistryNode:
         return json.loads(text) if text else None
 
     def start(self) -> None:
-        """Start the process, and wait until it is in the catalog. That needs a majority of the members."""
+        """Start the process, and wait until it is in the catalog. That needs a majority of the servers."""
         self.process.start()
         self.wait_serving()
 
     def wait_serving(self) -> None:
-        wait_until(self._serves, START_SECONDS, f"{self.address} serves")
+        wait_until(lambda: bool(self.role()), START_SECONDS, f"{self.address} serves")
 
-    def _serves(self) -> bool:
+    def role(self) -> str:
+        """Return "leader", "follower", or "" while the server is not serving."""
         assert self.process.alive, self.process.output()[-2000:]
         try:
-            return bool(self.request("GET", "/v1/status/leader")) and self._is_listed()
+            return str(self.request("GET", STATUS_PATH, timeout=2)["role"])
         except OSError:
-            return False
-
-    def _is_listed(self) -> bool:
-        servers = str(self.request("GET", "/v1/catalog/service/consul"))
-        # ACLs hide the servers from a client without a token.
-        return f"node-{self.sid}" in servers or "[acl" in self.file.read_text()
+            return ""
 
 
 class RegistryNodes:
-    """The members of one store, each with ``[kv]`` and ``[registry]``. ``http`` lists their addresses.
+    """The servers, which run inside ``with``. ``http`` lists their addresses.
 
     Args:
         folder: The directory for the configuration, data and logs.
-        count: The number of members. A test that stops one needs three.
-        settings: Further lines for the ``[kv]`` table.
-        extra: Further lines for each node.toml, which follow ``[registry]``.
-        ensemble: The connect string of the ZooKeeper servers for the Curator bridge, which is off without it.
-        hosts: The address of each member, for use with network namespaces.
-        prefixes: The command prefix that puts each member into its network namespace.
+        count: The number of servers. A test that stops one needs three.
+        settings: Further settings of Consul's configuration.
+        token: The management token. It enables ACLs, which deny by default.
+        hosts: The address of each server, for use with network namespaces.
+        prefixes: The command prefix that puts each server into its network namespace.
     """
 
     def __init__(
@@ -86,18 +66,24 @@ class RegistryNodes:
         folder: Path,
         count: int = 1,
         *,
-        settings: str = "",
-        extra: str = "",
-        ensemble: str = "",
+        settings: Mapping[str, Any] | None = None,
+        token: str = "",
         hosts: Sequence[str] = (),
         prefixes: Sequence[list[str]] = (),
     ) -> None:
-        self.nodes = [
-            RegistryNode(folder, at + 1, hosts[at] if hosts else "127.0.0.1", prefixes[at] if prefixes else None)
-            for at in range(count)
-        ]
+        # With the default timeout, a busy machine causes elections, which fail the writes that are in flight.
+        common = {"server": True, "bootstrap_expect": count, "performance": {"raft_multiplier": 3}, **(settings or {})}
+        if token:
+            tokens = {"initial_management": token, "agent": token}
+            common["acl"] = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+        self.nodes = []
+        for at in range(count):
+            host, prefix = hosts[at] if hosts else "127.0.0.1", prefixes[at] if prefixes else ()
+            agent = Agent(QUORATE, folder / f"node-{at + 1}", host=host, prefix=prefix, settings=common, token=token)
+            self.nodes.append(RegistryNode(at + 1, agent))
         for node in self.nodes:
-            node.configure(self.nodes, settings, f'ensemble = "{ensemble}"\n{extra}' if ensemble else extra)
+            others = [other.process.lan for other in self.nodes if other is not node]
+            node.process.configure("join", {"retry_join": others})
         self.http = [node.address for node in self.nodes]
 
     def __enter__(self) -> "RegistryNodes":
@@ -110,7 +96,7 @@ class RegistryNodes:
         self.close()
 
     def start(self) -> None:
-        """Start every stopped member, and wait until all of them serve."""
+        """Start every stopped server, and wait until all of them serve."""
         try:
             for node in self.nodes:
                 if not node.process.alive:
@@ -122,10 +108,26 @@ class RegistryNodes:
             raise
 
     def leader(self) -> RegistryNode:
-        """Wait until the running members agree on the leader, and return it."""
-        return self.nodes[agreed_leader({node.sid: node.address for node in self.nodes if node.process.alive}) - 1]
+        """Wait until the running servers agree on the leader, and return it."""
+        roles: dict[RegistryNode, str] = {}
+
+        def agreed() -> bool:
+            roles.update({node: node.role() for node in self.nodes if node.process.alive})
+            return all(roles.values()) and list(roles.values()).count("leader") == 1
+
+        wait_until(agreed, START_SECONDS, "all servers agree on the leader")
+        return next(node for node, role in roles.items() if role == "leader")
 
     def close(self) -> None:
         """Stop all members at once. Each gets only one SIGTERM, because a second would cut its shutdown short."""
         with ThreadPoolExecutor(len(self.nodes)) as pool:
             list(pool.map(ServerProcess.stop, [node.process for node in self.nodes]))
+
+
+def create_token(address: str, management: str, secret: str, rules: str) -> None:
+    """Create a token with one policy. ``secret`` is a UUID."""
+    policy = {"Name": f"of-{secret}", "Rules": rules}
+    for path, body in (("policy", policy), ("token", {"SecretID": secret, "Policies": [{"Name": policy["Name"]}]})):
+        url, headers = f"http://{address}/v1/acl/{path}", {"X-Consul-Token": management}
+        request = urllib.request.Request(url, json.dumps(body).encode(), headers, method="PUT")
+        urllib.request.urlopen(request, timeout=START_SECONDS).close()

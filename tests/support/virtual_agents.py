@@ -218,7 +218,7 @@ class Server(Host):
             return {one.name: f"{one.address}:{PORT}" for one in servers if one is self or host.linked(one.sid)}
 
         self.registry = Registry(env, self.service, store.forwarder, self.name, reachable)
-        catalog = CatalogBackend(env, self.registry, f"{self.address}:{PORT}", Backlog(env))
+        catalog = CatalogBackend(env, self.registry, Backlog(env))
         api = ConsulApi(store, ConsulSettings(), catalog, copy(cluster.access))
         self.agents = api.agents
         if cluster.ensemble is not None:
@@ -229,7 +229,7 @@ class Server(Host):
             return api.router(request)
 
         def agent_port(request: Request) -> Response | Pending:
-            return self.agents.route(request, agent_port=True) if request.path.startswith(PREFIX) else route(request)
+            return self.agents.route(request) if request.path.startswith(PREFIX) else route(request)
 
         self.route = route
         self.http = HttpServer(env, agent_port, max_body=api.router.max_body, on_oversize=api.router.larger)

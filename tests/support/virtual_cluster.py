@@ -59,6 +59,9 @@ class _Process(DelegatingEnvironment):
         self.advanced: list[object] = []
         self.end = end
 
+    def report_role(self, role: str) -> None:
+        """Do nothing: there is no service manager."""
+
     def collect_garbage(self) -> None:
         """Do nothing: the test's process collects garbage by itself."""
 

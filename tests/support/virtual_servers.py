@@ -33,7 +33,7 @@ class VirtualServers(VirtualConsul):
             return {f"node-{one}": addresses[one] for one in MEMBERS if one == sid or host.linked(one)}
 
         registry = self.registries[sid] = Registry(env, store.service, store.forwarder, f"node-{sid}", reachable)
-        self.stores[sid], self.catalogs[sid] = store, CatalogBackend(env, registry, addresses[sid], Backlog(env))
+        self.stores[sid], self.catalogs[sid] = store, CatalogBackend(env, registry, Backlog(env))
         registry.start()
         return self.catalogs[sid]
 

@@ -69,7 +69,7 @@ class Process(servers.MemberProcess):
         if request.path == HEARTBEAT:
             self.world.heard_at[json.loads(request.body)["member"][0]] = self.world.scheduler.now
         api = self.api
-        return api.agents.route(request, agent_port=True) if request.path.startswith(PREFIX) else api.router(request)
+        return api.agents.route(request) if request.path.startswith(PREFIX) else api.router(request)
 
     def _stop(self, reason: str) -> None:
         self.world.stopped(self, reason)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from lab.simulation.engine.scheduler import RandomStream
+from lab.simulation.registry.instances import register
 from lab.simulation.registry.world import MemberProcess, World
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kv.protocol import commands
@@ -122,9 +123,9 @@ class Heartbeats:
                     world.scheduler.after(0, self._send_to_any, sender)
 
         if sender.registered and self._stream.chance(0.9):
-            registry.heartbeat(instance.key, instance.id, PASSING, "", done)
+            registry.heartbeat(instance.key, instance.id, done)
         else:
-            registry.register(instance, done)
+            register(registry, instance, done)
 
     # ---- the checker
 

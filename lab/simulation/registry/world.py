@@ -1,4 +1,4 @@
-"""Members of the Paxos world that also run the registry and Consul's HTTP API, as in ``quorate serve``.
+"""Members of the Paxos world that also run the registry and Consul's HTTP API, as Consul servers do.
 
 Besides the invariants of the store, one is checked at every step: members with the same rows have the same indexes,
 whether they have applied the log, restarted, or installed a snapshot.
@@ -71,7 +71,7 @@ class MemberProcess(store.HostIncarnation):
         return self.api.router(request)
 
     def start_server(self) -> None:
-        """Start the store member, and add what ``node.store`` adds to it."""
+        """Start the store member, and add what ``node.consul`` adds to it."""
         super().begin()
         world, env, sid = self.world, self.env, self.sid
         host, service = self.host, world.service(sid)
@@ -90,7 +90,7 @@ class MemberProcess(store.HostIncarnation):
             return {machine.name: f"{machine.address}:{HTTP_PORT}" for machine in linked}
 
         self.registry = Registry(env, service, keys.forwarder, machines[sid].name, reachable)
-        catalog = CatalogBackend(env, self.registry, f"{machines[sid].address}:{HTTP_PORT}", Backlog(env))
+        catalog = CatalogBackend(env, self.registry, Backlog(env))
         self.api = ConsulApi(keys, ConsulSettings(), catalog)
         self.row_listeners.insert(0, service.rows_changed)
         service.rows_changed = self._rows_changed

@@ -13,13 +13,13 @@ from quorate.cluster.services.table import ANY_HOST
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 
-_PARTS = {**{alias: (name, "zookeeper") for alias, name in ALIASES.items()}, "sentinel": ("sentinel", "redis")}
-"""The names in ``--services`` that stand for a service and the one that it needs."""
+_PARTS = {"registry": ("consul", "zookeeper"), "eureka": ("consul",), "sentinel": ("sentinel", "redis")}
+"""The names in ``--services`` that stand for a service and those that it needs."""
 _STANDARD_PORTS = {"kafka": 9092, "zookeeper": 2181, "consul": 8500, "eureka": 8761, "sentinel": 26379, "redis": 6379}
 _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
-_SECRET = re.compile(r"pass|secret|token|credentials|jaas\.config|\.key$", re.IGNORECASE)
+_SECRET = re.compile(r"pass|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
 _PORT_MAX = 65536 - MAX_NODES
 
 
@@ -28,8 +28,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--services",
         metavar="NAME[=N],…",
         default=",".join(SERVICES),
-        help="the services to start, each with an optional number of members (default: %(default)s); registry, "
-        "consul and eureka start kv and zookeeper, and sentinel also starts redis",
+        help="the services to start, each with an optional number of members (default: %(default)s); eureka "
+        "starts consul, registry starts consul and zookeeper, and sentinel also starts redis",
     )
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
@@ -136,7 +136,7 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
         name, key, value = match.groups()
         option = f"--set {name}.{key}"
         if name in ALIASES:
-            name, key = "kv", f"registry.eureka.{key}" if name == "eureka" else f"{name}.{key}"
+            name, key = ALIASES[name], f"eureka.{key}" if name == "eureka" else key
         if name not in started:
             raise UsageError(f"{option}: {name} is not started, expected one of {', '.join(started)}")
         if name in ("sentinel", "redis"):

@@ -67,6 +67,16 @@ def _kv(path: str) -> None:
     load(path)
 
 
+def _consul(path: str) -> None:
+    from quorate.consul.config import load
+    from quorate.consul.config.keys import ONLY_TLS
+
+    for warning in load([f"-config-file={path}"]).warnings:
+        # These two are about what `quorate up` has written itself.
+        if not warning.endswith((f"authenticates: {ONLY_TLS}", "failures than 1", "failures than 3")):
+            raise ConfigError(warning)
+
+
 def _redis(program: str, path: str) -> None:
     """Let Redis read the file. It has no option for that, so an unknown directive at the end keeps it from starting."""
     with open(path, "a", encoding="utf-8") as file:
@@ -91,4 +101,5 @@ _PARSERS: dict[str, Callable[[str], None]] = {
     "zookeeper": _zookeeper,
     "sentinel": _sentinel,
     "kv": _kv,
+    "consul": _consul,
 }

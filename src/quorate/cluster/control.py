@@ -17,7 +17,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.cluster.child import Child
-from quorate.cluster.faults import SERVICES
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
 from quorate.errors import UsageError
 
@@ -231,7 +230,7 @@ class ControlServer:
             return [] if self._rules is None else self._rules.describe()
         if what == "add_rule":
             added = self._rule_book().add(request)
-            self.record(SERVICES[added["service"]], added["rule"], fault=True)
+            self.record(added["service"], added["rule"], fault=True)
             return *self._broadcast(), added
         if what == "remove_rules":
             removed = self._rule_book().remove(request.get("id"))

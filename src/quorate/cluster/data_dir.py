@@ -1,6 +1,6 @@
 """The data directory of ``quorate up``: its lock, the members' ports, and their configuration files.
 
-Layout, version 3::
+Layout, version 4::
 
     quorate.json     the marker: the layout version, all members' ports, the services started last and ever
     cluster.key      the key with which members authenticate each other
@@ -28,7 +28,7 @@ from quorate.errors import QuorateError, UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
 from quorate.runtime.process import syscalls
 
-LAYOUT = 3
+LAYOUT = 4
 MARKER = "quorate.json"
 LOCK = ".quorate.lock"
 KEY = "cluster.key"

@@ -109,7 +109,6 @@ def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
             endpoint: [f"{host}:{SERVICES[name].port(ports, endpoint)}" for ports in folder.ports[name]]
             for name in started
             for endpoint in SERVICES[name].endpoints
-            if endpoint != "eureka" or "zookeeper" in started  # `quorate up` runs the registry beside ZooKeeper.
         }
 
     credentials = {name: dict(SERVICES[name].credentials(folder.layout(name, 1, started))) for name in started}

@@ -26,6 +26,10 @@ _SERVERS = {
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),
+    "consul": (
+        *(f"node.consul.{name}" for name in ("process", "server", "log_output")),
+        *("consul.config.definitions", "cluster.faults.consul", "registry.curator.bridge"),
+    ),
     "kafka": (
         "node.kafka.process",
         "kafka.config.broker_table",

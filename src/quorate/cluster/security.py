@@ -3,7 +3,7 @@
 The file has one table per service::
 
     [kafka]
-    password = "secret"         # of the user "admin"; for kv it is the management token
+    password = "secret"         # of the user "admin"; for consul it is the management token; kv has none
     users = { alice = "hers" }  # only for kafka and zookeeper
     tls = true
     mutual = false              # whether clients need a certificate
@@ -13,7 +13,6 @@ The table ``sentinel`` applies to the Redis servers too.
 
 import re
 from collections.abc import Collection, Mapping
-from ipaddress import IPv4Address
 from pathlib import Path
 
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
@@ -39,7 +38,7 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
             expected = ", ".join(other for other in started if other != "redis")
             raise ConfigError(f"[{name}]: expected one of the started services {expected}", file)
         table = root.table(name)
-        users = {ADMIN: table.text("password")} if table.has("password") else {}
+        users = {ADMIN: table.text("password")} if name != "kv" and table.has("password") else {}
         if users and name in _SASL and table.has("users"):
             others = table.table("users")
             users = {**{user: others.text(user) for user in others.names()}, **users}
@@ -53,15 +52,9 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
         table.reject_unknown_keys()
     if "sentinel" in found:
         found["redis"] = found["sentinel"]
-    if "kv" in started and found.get("zookeeper", Security()).tls:
-        raise ConfigError("zookeeper: tls cannot be used beside kv, whose registry connects without TLS", file)
-    kv, kafka = found.get("kv", Security()), found.get("kafka", Security())
-    if kv.users and not kv.mutual and not IPv4Address(options.bind).is_loopback:
-        raise ConfigError(
-            f"kv: the password protects only the HTTP port, and the store's own port would be open on {options.bind}; "
-            "add mutual = true, or leave out --bind",
-            file,
-        )
+    if "consul" in started and found.get("zookeeper", Security()).tls:
+        raise ConfigError("zookeeper: tls cannot be used beside consul, whose bridge connects without TLS", file)
+    kafka = found.get("kafka", Security())
     if kafka.tls and not (kafka.users or kafka.mutual) and "authorizer.class.name" in options.settings.get("kafka", {}):
         raise ConfigError(
             "kafka: an authorizer needs a password or mutual = true; otherwise every client is the same anonymous "

@@ -1,4 +1,4 @@
-"""The web console. ``quorate ui`` serves all of it, and a registry node serves the views of its own data at ``/ui``.
+"""The web console. ``quorate ui`` serves all of it, and a Consul server serves the views of its own data at ``/ui``.
 
 ``router``
     maps URLs to views, and turns their errors into pages;
@@ -15,7 +15,7 @@
 ``writer``, ``writer_targets``
     count the acknowledged and the lost writes for the Faults view;
 ``local_catalog``
-    is a registry node's source of services;
+    is a Consul server's source of services;
 ``server``
     is the process of ``quorate ui``.
 

@@ -1,4 +1,4 @@
-"""A registry node's own catalog, as the console's source of services."""
+"""A Consul server's own catalog, as the console's source of services."""
 
 import asyncio
 from collections.abc import Sequence

@@ -155,7 +155,7 @@ class Console:
                     return Response(303, headers=(("Location", page), *_PRIVATE))
                 return await self._page(request, query, section, *page)
             module, _, name = section.views[query.path].partition(".")
-            # A view is imported on first use, and off the loop, because a registry node also serves clients.
+            # A view is imported on first use, and off the loop, because a Consul server also serves clients.
             views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
             async with asyncio.timeout(_TIMEOUT / SECOND):
                 if request.method == "POST":

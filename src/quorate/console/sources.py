@@ -1,4 +1,4 @@
-"""The services that a console shows. The clients are imported only for typing, because a registry node needs none."""
+"""The services that a console shows. The clients are imported only for typing, because a Consul server needs none."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -49,7 +49,7 @@ class Sources:
         members: The members to probe, by the name of their service in the service table.
         data_dir: The data directory of the ``quorate up`` that runs the members, or "".
         faults: Whether the user may inject faults into that cluster.
-        on_node: Whether a registry node serves the console.
+        on_node: Whether a Consul server serves the console.
         writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
             should report it at once.
         connect: Returns new clients of the same services.

@@ -135,7 +135,7 @@ class ZooKeeperTarget(Target):
 
 
 class KvTarget(Target):
-    """The keys with a prefix, in the store that also has Consul's keys."""
+    """The store's keys with a prefix."""
 
     source = "kv"
 
@@ -153,6 +153,26 @@ class KvTarget(Target):
 
     async def delete(self, name: str) -> None:
         await require(self._reading.kv).client.commit([], [delete_prefix(f"{name}/")])
+
+
+class ConsulTarget(Target):
+    """Consul's keys with a prefix."""
+
+    source = "consul"
+
+    async def write(self, value: str) -> None:
+        await require(self._writing.consul).put(f"{self.name}/{value}", b"", 0, 0)
+
+    async def read_back(self, marker: str) -> Collection[str]:
+        client = require(self._reading.consul)
+        await client.put(f"{self.name}/{marker}", b"", 0, 0)
+        return {key.partition("/")[2] for key in await client.keys(f"{self.name}/")}
+
+    async def names(self) -> Collection[str]:
+        return {key.partition("/")[0] for key in await require(self._reading.consul).keys(PREFIX)}
+
+    async def delete(self, name: str) -> None:
+        await require(self._reading.consul).delete_prefix(f"{name}/")
 
 
 class RedisTarget(Target):
@@ -198,6 +218,7 @@ TARGETS: Final[Mapping[str, type[Target]]] = {
     "kafka": KafkaTarget,
     "zookeeper": ZooKeeperTarget,
     "kv": KvTarget,
+    "consul": ConsulTarget,
     "sentinel": RedisTarget,
     "redis": RedisTarget,
 }

@@ -1,6 +1,5 @@
-"""Builds a server's HTTP API of Consul. Agents' servers, ``quorate serve`` and the simulations all use this."""
+"""Builds a server's HTTP API of Consul. The simulations use this too."""
 
-import json
 from functools import cached_property
 
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
@@ -9,16 +8,12 @@ from quorate.consul.dns.endpoint import DnsEndpoint
 from quorate.consul.endpoints import registry_routes, store_routes
 from quorate.consul.endpoints.acl import managed, static
 from quorate.consul.endpoints.acl.token_store import TokenStore
-from quorate.consul.endpoints.agent.registry_status import RegistryStatus
 from quorate.consul.endpoints.members import AgentEndpoints
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.endpoints.snapshot.endpoint import SnapshotEndpoint
-from quorate.consul.endpoints.status import AGENT_SELF
-from quorate.consul.http.responses import json_response
-from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.http.router import Router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.net.http.message import Request, Response
 
 
 class ConsulApi:
@@ -48,7 +43,6 @@ class ConsulApi:
         self.dns = DnsEndpoint(catalog, queries, access)
         self.endpoints |= registry_routes.endpoints(catalog, queries) | SnapshotEndpoint(store, catalog).endpoints
         self.endpoints |= self.agents.endpoints() | self.dns.endpoints()
-        self.endpoints[AGENT_SELF] = self._agent_self(self.endpoints[AGENT_SELF], RegistryStatus(catalog))
         if access.enabled:
             self.tokens = TokenStore(catalog, access)
             self.endpoints |= managed.endpoints(catalog, self.tokens)
@@ -57,15 +51,3 @@ class ConsulApi:
     def router(self) -> Router:
         """Serves ``endpoints``."""
         return Router(self.endpoints, self._access, self._store.datacenter, self._store.service.barrier)
-
-    def _agent_self(self, store: Endpoint, registry: RegistryStatus) -> Endpoint:
-        """Return the registry's ``/v1/agent/self`` with the store's settings added."""
-
-        def agent_self(request: Request, rest: str) -> Response:
-            response = store.handler(request, rest)
-            assert isinstance(response, Response)
-            settings, agent = json.loads(response.body), registry.describe_agent(request, self._store.leader())
-            config = {**settings["Config"], **agent["Config"]}
-            return json_response({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
-
-        return Endpoint("GET", agent_self)

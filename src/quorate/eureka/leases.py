@@ -14,7 +14,7 @@ from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
 from quorate.registry.registry import OUTCOME_UNKNOWN, Done, Edit, Registry, Transaction
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
-from quorate.registry.state.records import PASSING, Instance, Key
+from quorate.registry.state.records import Instance, Key
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +104,7 @@ class Leases:
         else:
             if bool(instance.extra[SOURCE].get(PEER)) != replicated:
                 self._registry.change(instance.key, heard_from(replicated), lambda _: None)
-            self._registry.heartbeat(instance.key, lease_id(instance.id), PASSING, "", partial(renewed, instance))
+            self._registry.heartbeat(instance.key, lease_id(instance.id), partial(renewed, instance))
 
     def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
         """Cancel a lease and remove its instance."""

@@ -76,6 +76,10 @@ class ConsulInspector:
         """Delete a key, or return False if it has another modify index."""
         return require_registry(await self._request("DELETE", _key_path(key), {"cas": index})).json() is True
 
+    async def delete_prefix(self, prefix: str) -> None:
+        """Delete all keys with ``prefix``."""
+        require_registry(await self._request("DELETE", _key_path(prefix), {"recurse": ""}))
+
     async def _request(self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"") -> Response:
         try:
             return await self._transport.request(method, path, query, body, seconds=self._timeout)

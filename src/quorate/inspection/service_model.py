@@ -1,4 +1,4 @@
-"""The instances and health checks of services. A registry node imports these without the client in ``consul``."""
+"""The instances and health checks of services. A Consul server imports these without the client in ``consul``."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

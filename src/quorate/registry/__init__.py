@@ -3,7 +3,7 @@
 ``state``
     the records of instances, checks and nodes, and the transactions that change them;
 ``health``
-    health checks, heartbeats and expiry;
+    the checks that agents run, and the expiry of leases;
 ``registry``
     the interface through which ``quorate.consul`` and ``quorate.eureka`` read and write;
 ``curator``

@@ -6,21 +6,17 @@ error text. A caller that looks at ``catalog`` to decide what to change must pas
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
-from quorate.registry.health.checks import CheckRunner, RunScript, Secured
-from quorate.registry.health.deadlines import Deadlines
-from quorate.registry.health.monitor import HealthMonitor, expires
+from quorate.registry.health.monitor import HealthMonitor
 from quorate.registry.state.hosts import unless_implied
 from quorate.registry.state.members import Members, Reachable
 from quorate.registry.state.records import (
-    CRITICAL,
-    Check,
+    PASSING,
     Instance,
     Key,
     Node,
@@ -31,7 +27,7 @@ from quorate.registry.state.records import (
 )
 from quorate.registry.state.replica import UNAVAILABLE, CatalogReplica, Done
 from quorate.registry.state.transaction import EditRejectedError, Transaction
-from quorate.registry.timings import OUTPUT_INTERVAL, START_TIMEOUT
+from quorate.registry.timings import START_TIMEOUT
 
 __all__ = ["OUTCOME_UNKNOWN", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditRejectedError", "Registry", "Transaction"]
 
@@ -45,7 +41,7 @@ It may be called more than once, and may raise EditRejectedError.
 
 
 def _ignore(_: str) -> None:
-    """Ignore a failed write. The next run of the check tries again."""
+    """Ignore a failed write. The next leader tries again."""
 
 
 class Registry:
@@ -57,9 +53,7 @@ class Registry:
         forwarder: Carries commands to its leader.
         member: This member's name.
         reachable: Returns the members to which this one has a connection.
-        secured: Provides the TLS connections of health checks.
         self_preservation: Enables Eureka's self-preservation.
-        script: Runs script checks; None if they are disabled.
 
     Attributes:
         transact: Commits any transaction; see ``CatalogReplica.commit``.
@@ -74,17 +68,13 @@ class Registry:
         forwarder: Forwarder,
         member: str,
         reachable: Reachable,
-        *,
-        secured: Secured | None = None,
         self_preservation: bool = False,
-        script: RunScript | None = None,
     ) -> None:
         self.env = env
         self.member = member
         self.service = service
         self.barrier = service.barrier
         self.stopped = False
-        self.runs_scripts = script is not None
         replica = CatalogReplica(env, service, forwarder)
         self.catalog = replica.catalog
         self.transact = replica.commit
@@ -92,11 +82,7 @@ class Registry:
         self.reload_listeners = replica.reload_listeners
         self.remove_imported: Callable[[Key, Done], None] | None = None
         self.members = Members(replica, member, reachable)
-        probes = CheckRunner(env, secured or (lambda definition, alpn: env), self._probed, script)
-        self.health = HealthMonitor(replica, self.members, probes, self_preservation)
-        self._outputs: Deadlines[tuple[Key, str]] = Deadlines(env, self._output_due)
-        self._output: dict[tuple[Key, str], tuple[str, str] | None] = {}
-        """The checks whose output was written recently, each with its status and its deferred output, or None."""
+        self.health = HealthMonitor(replica, self_preservation)
         service.role_listeners.append(self._drop_imported)
         replica.reload_listeners.append(self._drop_imported)
 
@@ -108,7 +94,7 @@ class Registry:
         )
 
     def start(self) -> None:
-        """Start the health checks as soon as the catalog is current."""
+        """Start the TTLs as soon as the catalog is current."""
 
         def passed(current: bool) -> None:
             if not self.stopped:
@@ -118,11 +104,10 @@ class Registry:
         self.barrier.wait(passed)
 
     def stop(self) -> None:
-        """Stop the health checks."""
+        """Stop all timers."""
         self.stopped = True
         self.members.stop()
         self.health.stop()
-        self._outputs.clear()
 
     # ---- instances and nodes
 
@@ -147,29 +132,6 @@ class Registry:
     def change_node(self, name: str, edit: Callable[[Node | None], Node | None], done: Done) -> None:
         """Like ``change``, for a node's record."""
         self.transact(lambda transaction: transaction.set(node_key(name), edit(transaction.node(name))), done)
-
-    def register(self, instance: Instance, done: Done) -> None:
-        """Commit ``add`` by itself."""
-        self.transact(lambda transaction: self.add(transaction, instance), done)
-
-    def add(self, transaction: Transaction, instance: Instance, keep_checks: bool = False) -> None:
-        """Add an instance, or replace its record. An existing override is kept, and all TTLs start again.
-
-        A check without a status keeps its previous status, and is critical if it is new. With ``keep_checks``, the
-        existing checks that ``instance`` lacks are kept, as in Consul.
-        """
-
-        def edit(before: Instance | None) -> Instance:
-            known = {check.id.lower(): check for check in before.checks} if before is not None else {}
-            checks = [_with_status(check, known.pop(check.id.lower(), None)) for check in instance.checks]
-            for check in filter(expires, checks):
-                transaction.renew(instance, check.id)
-            after = instance._replace(checks=(*checks, *(known.values() if keep_checks else ())), owner=self.member)
-            if before is None:
-                return after
-            return after._replace(owner=before.owner, override=before.override, reason=before.reason)
-
-        self.edit(transaction, instance.key, edit)
 
     def remove(self, transaction: Transaction, record: Record, check: str = "") -> None:
         """Remove a record's check, or else an instance, in a transaction. Raises EditRejectedError."""
@@ -200,16 +162,6 @@ class Registry:
         else:
             self.remove_imported(imported.key, lambda error: done(error) if error else self.deregister_node(name, done))
 
-    def override(self, key: Key, status: str, reason: str, done: Done) -> None:
-        """Set a status override, with Eureka's name for it. An empty status removes the override."""
-
-        def edit(before: Instance | None) -> Instance:
-            if before is None:
-                raise EditRejectedError(UNKNOWN)
-            return before._replace(override=status, reason=reason)
-
-        self.change(key, edit, done)
-
     def _drop_imported(self) -> None:
         """On a leader without the bridge, remove the Curator clients' instances, which nothing keeps current."""
         if self.service.leading and self.remove_imported is None:
@@ -218,63 +170,16 @@ class Registry:
 
     # ---- checks
 
-    def heartbeat(self, key: Key, check: str, status: str, output: str, done: Done) -> None:
-        """Restart the TTL of an instance's or node's check, and write its status and output if they changed."""
-        late = self._defer(key, check, status, output)
+    def heartbeat(self, key: Key, check: str, done: Done) -> None:
+        """Restart the TTL of an instance's check. ``done`` receives ``UNKNOWN`` if there is no such check."""
 
         def plan(transaction: Transaction) -> None:
-            record, found = self._report(transaction, key, check, status, None if late else output)
-            if expires(found):
-                transaction.renew(record, check)
+            record = transaction.record(key)
+            found = None if record is None else record.check(check)
+            if record is None or found is None:
+                raise EditRejectedError(UNKNOWN)
+            if (found.status, found.output) != (PASSING, ""):
+                transaction.set(key, record.with_check(found._replace(status=PASSING, output="")))
+            transaction.renew(record, check)
 
         self.transact(plan, done, repeatable=True)
-
-    def _probed(self, key: Key, check: str, status: str, output: str) -> None:
-        found = self._check(key, check)
-        if not self._defer(key, check, status, output) and found and (found.status, found.output) != (status, output):
-            self.transact(lambda transaction: self._report(transaction, key, check, status, output), _ignore)
-
-    def _report(
-        self, transaction: Transaction, key: Key, id_: str, status: str, output: str | None
-    ) -> tuple[Record, Check]:
-        """Set a check's status and output, and return its record and the check. An output of None keeps the old one."""
-        record = transaction.record(key)
-        found = None if record is None else record.check(id_)
-        if record is None or found is None:
-            raise EditRejectedError(UNKNOWN)
-        check = found._replace(status=status, output=found.output if output is None else output)
-        if check != found:
-            transaction.set(key, record.with_check(check))
-        return record, check
-
-    def _check(self, key: Key, id_: str) -> Check | None:
-        record = self.catalog.record(key)
-        return None if record is None else record.check(id_)
-
-    def _defer(self, key: Key, id_: str, status: str, output: str) -> bool:
-        """Return whether to defer a change of the output alone. Many checks put the time in their output."""
-        found, recent = self._check(key, id_), (key, id_) in self._outputs
-        only_output = found is not None and status == found.status and output != found.output
-        if only_output and not recent:
-            self._outputs.set((key, id_), self.env.now() + OUTPUT_INTERVAL)
-        elif recent:
-            self._output[key, id_] = (status, output) if only_output else None
-        return only_output and recent
-
-    def _output_due(self, check_key: tuple[Key, str]) -> None:
-        def plan(status: str, output: str, transaction: Transaction) -> None:
-            # The check may have expired meanwhile, or got another status at another member.
-            if (found := self._check(*check_key)) is not None and found.status == status:
-                self._report(transaction, *check_key, status, output)
-
-        if (deferred := self._output.pop(check_key, None)) is not None:
-            self._outputs.set(check_key, self.env.now() + OUTPUT_INTERVAL)
-            self.transact(partial(plan, *deferred), _ignore)
-
-
-def _with_status(check: Check, known: Check | None) -> Check:
-    if check.status:
-        return check
-    if known is None:
-        return check._replace(status=CRITICAL)
-    return check._replace(status=known.status, output=check.output or known.output)

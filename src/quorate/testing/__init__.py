@@ -13,6 +13,7 @@ empty, healthy ensemble.
 from quorate.cluster.control_client import ClusterError
 from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
+from quorate.testing.consul import RegistryService
 from quorate.testing.coordinator_crash import crash_coordinator
 from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.kafka import KafkaService
@@ -20,7 +21,7 @@ from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, ZooKeeper
-from quorate.testing.store import KvService, RegistryService
+from quorate.testing.store import KvService
 from quorate.testing.zookeeper import ZooKeeperService
 
 __all__ = [

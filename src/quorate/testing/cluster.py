@@ -13,12 +13,13 @@ from typing import Literal
 from quorate.cluster.control_client import ClusterError, never_fired
 from quorate.cluster.services.table import ADMIN
 from quorate.errors import UsageError
+from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.parts import ServiceSet
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
-from quorate.testing.store import KvService, RegistryService
+from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
 
@@ -48,7 +49,7 @@ class Cluster:
         Args:
             zookeeper: The ZooKeeper servers.
             kv: The members of the key-value store.
-            registry: The members of the registry. They serve the store too, and also start ZooKeeper.
+            registry: Consul's server agents, which also serve Eureka's API. They also start ZooKeeper, for Curator.
             sentinel: The sentinels. They also start real Redis or Valkey servers: a master and its replicas.
             kafka: The Kafka nodes.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
@@ -64,8 +65,6 @@ class Cluster:
             raise UsageError(
                 f"the cluster has no service; expected one of {', '.join(arguments)}, such as Cluster(zookeeper=3)"
             )
-        if kv and registry and specs[0] != Kv(specs[1].nodes):
-            raise UsageError("the registry's members serve the store too; configure both with registry alone")
         self._specs = {name: part for spec in specs for name, part in spec.services.items()}
         self._security = _security_file(self._specs)
         self._kept_data_dir = None if data_dir is None else os.fspath(data_dir)
@@ -216,7 +215,7 @@ def _options(specs: Mapping[str, Spec]) -> list[str]:
     options = ["--services", ",".join(f"{name}={spec.nodes}" for name, spec in specs.items())]
     for name, spec in specs.items():
         if spec.port:
-            options += ["--port", f"{'consul' if name == 'kv' else name}={spec.port}"]
+            options += ["--port", f"{name}={spec.port}"]
         booleans = ("no", "yes") if isinstance(spec, Sentinel) else ("false", "true")
         for key, value in spec.config.items():
             own = key.removeprefix("kv.") if name == "kv" else key

@@ -5,11 +5,12 @@ from typing import Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.testing.blocking_client import BlockingClient
+from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Spec
-from quorate.testing.store import KvService, RegistryService
+from quorate.testing.store import KvService
 from quorate.testing.zookeeper import ZooKeeperService
 
 Part = TypeVar("Part", bound=Service)

@@ -104,26 +104,29 @@ class ZooKeeper(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Kv(Spec):
-    """The key-value store. ``config`` has the keys of node.toml, such as ``kv.history``. ``port`` is Consul's API."""
+    """The key-value store. ``config`` has the keys of node.toml, such as ``kv.history``."""
 
     name = "kv"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Registry(Spec):
+    """Consul's server agents, beside a ZooKeeper ensemble for Curator's clients.
+
+    ``config`` has the keys of Consul's configuration, such as ``session_ttl_min`` or ``limits.kv_max_value_size``.
+    """
+
+    name = "registry"
     token: str | None = field(default=None, repr=False)
     """Enables Consul's ACLs, with this management token. Requests without a token are denied."""
 
     @property
-    def security(self) -> Security:
-        return self._with_secret(self.token)
-
-
-@dataclass(frozen=True, kw_only=True)
-class Registry(Kv):
-    """The service registry. It runs in the store's members, beside a ZooKeeper ensemble for Curator's clients."""
-
-    name = "registry"
+    def services(self) -> dict[str, Spec]:
+        return {"consul": self, "zookeeper": ZooKeeper(self.nodes)}
 
     @property
-    def services(self) -> dict[str, Spec]:
-        return {"kv": self, "zookeeper": ZooKeeper(self.nodes)}
+    def security(self) -> Security:
+        return self._with_secret(self.token)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -135,7 +135,7 @@ class ZooKeeperService(HostsService):
             finally:
                 writer.transport.abort()
 
-        registry = self._parts.specs.get("kv")
+        registry = self._parts.specs.get("consul")
         own = registry.nodes if registry else 0
         listings = [self._client.run(connections(address)) for address in self.addresses]
         # A server that refuses the word or the connection does not even list this connection.

@@ -8,7 +8,7 @@ import pytest
 from tests.support.commands import ESCAPES, Commands
 from tests.support.processes import free_ports
 
-from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
+from quorate.testing import Cluster, Kafka, Kv, Registry, ZooKeeper
 
 PATIENT = ("--timeout", "120")
 
@@ -64,7 +64,7 @@ def test_credentials_of_the_running_cluster_are_used() -> None:
         quorate = Commands("--data-dir", cluster.data_dir, *PATIENT)
         assert quorate.json("topic", "create", "secured") == [{"name": "secured", "created": True}]
         assert quorate.json("znode", "create", "/secured") == [{"path": "/secured"}]
-    with Cluster(registry=Registry(token="management", tls=True)) as cluster:
+    with Cluster(kv=Kv(tls=True), registry=Registry(token="management", tls=True)) as cluster:
         quorate = Commands("--data-dir", cluster.data_dir, *PATIENT)
         assert quorate.json("registry", "register", "web", "--id", "web-1") == [{"id": "web-1"}]
         assert quorate.json("kv", "set", "key", "value") == [{"key": "key", "version": 1}]

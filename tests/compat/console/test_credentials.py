@@ -121,15 +121,16 @@ def test_apache_kafka(tmp_path: Path) -> None:
 
 def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:
     (security := tmp_path / "security.toml").write_text(
-        f'[kafka]\npassword = "{SECRET}"\ntls = true\n[zookeeper]\npassword = "{SECRET}"\n[kv]\npassword = "{SECRET}"\n'
+        f'[kafka]\npassword = "{SECRET}"\ntls = true\n[zookeeper]\npassword = "{SECRET}"\n'
+        f'[consul]\npassword = "{SECRET}"\n'
     )
-    options = ("--nodes", "1", "--services", "kafka,zookeeper,kv", "--with-parent", "--console-port", "0")
+    options = ("--nodes", "1", "--services", "kafka,zookeeper,kv,consul", "--with-parent", "--console-port", "0")
     up = Up("--data-dir", str(tmp_path / "data"), "--security", str(security), *options)
     try:
         printed = console_of(up)
         base, cookie = printed.rpartition("/")[0], log_in(printed)
         wait_until(lambda: shown(base, 200, cookie).count(">healthy<") == 4, 60, "all services accept the login")
-        wait_until(lambda: "3 of 3 members serving" in shown(base, 200, cookie), 60, "all members are shown")
+        wait_until(lambda: "4 of 4 members serving" in shown(base, 200, cookie), 60, "all members are shown")
         shown(base + url("consul/keys", key="shop/config"), 200, cookie)
     finally:
         up.end()

@@ -7,6 +7,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -75,6 +76,9 @@ class Session:
     def check_that_it_was_lost(self) -> None:
         assert httpx.delete(self.console + url("faults/rules"), timeout=60).status_code == 200
 
+    def _consul_url(self, key: str) -> str:
+        return f"http://{self.at['consul']}/v1/kv/{quote(key)}"
+
     def read(self, service: str, name: str) -> bytes | None:
         async def znode() -> bytes | None:
             async with ZooKeeperClient(self.at["zookeeper"], timeout=60) as client:
@@ -82,6 +86,9 @@ class Session:
 
         if service == "zookeeper":
             return asyncio.run(znode())
+        if service == "consul":
+            response = httpx.get(self._consul_url(name), params={"raw": ""}, timeout=60)
+            return None if response.status_code == 404 else response.content
         with Client(self.at["kv"], timeout=60) as store:
             item = store.get(name)
             return None if item is None else item.value
@@ -99,6 +106,11 @@ class Session:
         if service == "zookeeper":
             asyncio.run(znode())
             return
+        if service == "consul":
+            httpx.delete(self._consul_url(name), timeout=60).raise_for_status()
+            if value is not None:
+                httpx.put(self._consul_url(name), content=value, timeout=60).raise_for_status()
+            return
         with Client(self.at["kv"], timeout=60) as store:
             store.delete(name)
             if value is not None:
@@ -108,7 +120,16 @@ class Session:
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Session]:
     folder = tmp_path_factory.mktemp("forms")
-    options = ("--nodes", "1", "--services", "zookeeper,kv,kafka", "--faults", "--with-parent", "--console-port", "0")
+    options = (
+        "--nodes",
+        "1",
+        "--services",
+        "zookeeper,kv,consul,kafka",
+        "--faults",
+        "--with-parent",
+        "--console-port",
+        "0",
+    )
     up = Up("--data-dir", str(folder / "data"), *options, lines=5)
     try:
         endpoints = up.services()
@@ -422,17 +443,15 @@ def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
     with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=60) as consul:
         session = consul.put("/session/create", json={"Checks": []}).json()["ID"]
         assert consul.put("/kv/locked", params={"acquire": session, "flags": 2**64 - 1}).json()
-        for service in ("consul", "kv"):
-            assert submit(user.console + url(f"{service}/edit", name="locked"), value=service).status == 303
-            (entry,) = consul.get("/kv/locked").json()
-            assert (entry["Session"], entry["Flags"]) == (session, 2**64 - 1)
+        assert submit(user.console + url("consul/edit", name="locked"), value="edited").status == 303
+        (entry,) = consul.get("/kv/locked").json()
+        assert (entry["Session"], entry["Flags"]) == (session, 2**64 - 1)
     with Client(user.at["kv"], timeout=60) as store, store.lease(600) as lease:
         store.put("leased", b"", lease=lease)
-        for service in ("consul", "kv"):
-            assert submit(user.console + url(f"{service}/edit", name="leased"), value=service).status == 303
-            item = store.get("leased")
-            assert item is not None
-            assert (item.value, item.lease) == (service.encode(), lease.id)
+        assert submit(user.console + url("kv/edit", name="leased"), value="edited").status == 303
+        item = store.get("leased")
+        assert item is not None
+        assert (item.value, item.lease) == (b"edited", lease.id)
 
 
 def test_a_lost_response_is_reported_as_neither_a_failure_nor_a_conflict(user: Session) -> None:
@@ -465,7 +484,7 @@ def test_a_repeated_write_that_was_overwritten_is_not_denied(user: Session, monk
     async def repeated(consul: ConsulInspector, key: str, value: bytes, index: int, flags: int) -> bool:
         """The first response is lost, and an application writes before the transport's retry."""
         await send(consul, key, value, index, flags)
-        user.replace("kv", key, b"theirs")
+        user.replace("consul", key, b"theirs")
         return await send(consul, key, value, index, flags)
 
     async def create() -> Any:

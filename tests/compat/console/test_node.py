@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from tests.support.browser import CHROMIUM, Page
 from tests.support.console import PAGES, get, shown
-from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -19,11 +18,8 @@ NARROW = 360
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
-    folder = tmp_path_factory.mktemp("page")
-    with Ensemble([OURS], folder / "ensemble") as ensemble:
-        shown_servers = f'[page]\nzookeeper = "{ensemble.addresses}"\nkv = "127.0.0.1:1"\n'
-        with RegistryNodes(folder, extra=shown_servers) as nodes:
-            yield nodes.nodes[0]
+    with RegistryNodes(tmp_path_factory.mktemp("page")) as nodes:
+        yield nodes.nodes[0]
 
 
 @pytest.fixture(scope="module")
@@ -61,17 +57,6 @@ def test_services_update_live(node: RegistryNode, page: Page) -> None:
     assert not page.errors
 
 
-def test_members_are_shown_with_their_roles(node: RegistryNode, page: Page) -> None:
-    page.open(f"http://{node.address}/ui")
-    text = page.until(
-        "byId('members').innerText.includes('unreachable') && byId('members').innerText.includes('standalone') "
-        "&& byId('view').innerText"
-    )
-    assert "Members of zookeeper" in text
-    assert "Members of kv" in text
-    assert "quorate ui" in text
-
-
 @pytest.mark.parametrize("path", ["zookeeper", "kv/keys", "consul/keys", "kafka/topics", "faults"])
 def test_a_node_shows_only_its_registry(node: RegistryNode, page: Page, path: str) -> None:
     """The node checks only the permissions for services and nodes."""
@@ -93,4 +78,4 @@ def test_a_node_without_a_leader_does_not_show_an_old_catalog_as_current(tmp_pat
         wait_until(lambda: get(base + PAGES["services"]).status == 502, 60, "the node reports the outage")
         for name in ("services", "service", "checks"):
             assert "this node has no leader" in shown(base + PAGES[name], 502)
-        wait_until(lambda: ">unavailable<" in shown(base), 60, "the overview reports the outage")
+        wait_until(lambda: ">unavailable<" in shown(f"{base}/ui/"), 60, "the overview reports the outage")

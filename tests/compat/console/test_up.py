@@ -44,7 +44,7 @@ class Running(NamedTuple):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     folder = tmp_path_factory.mktemp("console") / "data"
-    services = "zookeeper=3,kv=1,sentinel=1,kafka=1"
+    services = "zookeeper=3,kv=1,consul=1,sentinel=1,kafka=1"
     options = ("--nodes", "1", "--services", services, "--faults", "--with-parent", "--console-port", "0")
     up = Up("--data-dir", str(folder), *options, lines=7)
     try:
@@ -67,7 +67,7 @@ def consoles(cluster: Running) -> list[psutil.Process]:
 
 
 def test_the_console_starts_on_demand(cluster: Running) -> None:
-    assert cluster.processes == 7, "only the members run until a browser connects"
+    assert cluster.processes == 8, "only the members run until a browser connects"
     shown(cluster.console + PAGES["keys"])
     (first,) = consoles(cluster)
     first.terminate()
@@ -108,8 +108,8 @@ def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page:
 def test_every_service_shows_role_epoch_and_lag(cluster: Running, page: Page) -> None:
     page.open(cluster.console)
     rows = "[...document.querySelectorAll('#members tbody tr')]"
-    page.until(rf"{rows}.filter(row => /^\w+\/\d \S+\t[a-z]+\t\d[^\t]*\t0\t/.test(row.innerText)).length == 7")
-    assert page.run("byId('members').innerText").lower().count("role\tepoch\tlag (") == 5
+    page.until(rf"{rows}.filter(row => /^\w+\/\d \S+\t[a-z]+\t\d[^\t]*\t0\t/.test(row.innerText)).length == 8")
+    assert page.run("byId('members').innerText").lower().count("role\tepoch\tlag (") == 6
     page.until("byId('tile-consul').innerText.includes('1 critical')")
     page.until("document.querySelectorAll('.plot canvas').length == 2")
 
@@ -246,7 +246,7 @@ def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: P
 
 def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None:
     api, key = cluster.console + url("faults/rules"), f"http://{cluster.endpoints['consul'][0]}/v1/kv/faulty"
-    page.open(cluster.console + url("faults", service="kv"))
+    page.open(cluster.console + url("faults", service="consul"))
     fields = {"action": "error", "operation": "GET", "key": "faulty", "error": "503"}
     page.run(f"Object.entries({fields}).forEach(([name, value]) => byId('new-rule').elements[name].value = value)")
     page.follow("[value=add_rule]")

@@ -152,10 +152,10 @@ def test_the_store_and_the_writers_data() -> None:
             client.put(key, b"")
         with writing(cluster, "kv") as card:
             assert card.post() == card.post(writer="kafka") == card.post(mode="acks=1") == 400
-            with cluster.kv.store_faults.error("list", "REFUSED", times=0):
+            with cluster.kv.faults.error("list", "REFUSED", times=0):
                 card.until(lambda: re.search("read-back failed: [^<]*injected", card.html), "a refused read-back")
                 assert card["Lost"] == 0
-            with cluster.kv.store_faults.error("write", "REFUSED", times=0):
+            with cluster.kv.faults.error("write", "REFUSED", times=0):
                 card.until(lambda: re.search("write failed: [^<]*injected", card.html), "a refused write")
                 assert ">unavailable<" in card.html
             cluster.kv.leader.kill()

@@ -7,7 +7,6 @@ import contextlib
 import http.client
 import json
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,8 +14,8 @@ from unittest.mock import ANY, MagicMock
 
 import pytest
 from tests.support.consul_agents import Consul
-from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.recordings import Original, Recording
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
@@ -50,20 +49,6 @@ ANONYMOUS_DENIED = (
     " The anonymous token is used implicitly when a request does not specify a token."
 )
 """The text of later versions of Consul. Consul 1.8.7 gives no reason."""
-NODE = """
-[node]
-id = 1
-data_dir = "data"
-[kv]
-[[kv.members]]
-id = 1
-peer = "127.0.0.1:{0}"
-client = "127.0.0.1:{1}"
-http = "127.0.0.1:{2}"
-[registry]
-[acl.tokens]
-initial_management = "{root}"
-"""
 Request = tuple[str, str, str]
 
 
@@ -222,9 +207,6 @@ class Server:
             status = 403
         with contextlib.suppress(ValueError):
             body = visible_entries(json.loads(body))
-        if isinstance(body, list) and self.node != "node-1":
-            # Our client has no agent, so its node is not the server's.
-            body = [["Name", "NODE"] if one == ["Name", "node-1"] else one for one in body if one != ["Node", "node-1"]]
         return status, body
 
 
@@ -244,13 +226,9 @@ def visible_entries(found: Any) -> Any:
 
 @pytest.fixture(scope="module")
 def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    node, address = start_node(tmp_path_factory.mktemp("acl"))
-    try:
-        with contextlib.closing(Server(address)) as server:
-            server.prepare()
-            yield server
-    finally:
-        node.stop()
+    with RegistryNodes(tmp_path_factory.mktemp("acl"), token=ROOT) as nodes, with_tokens(nodes.http[0]) as server:
+        server.prepare()
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -262,7 +240,13 @@ def consul(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> It
 @contextlib.contextmanager
 def running_consul(folder: Path) -> Iterator[Server]:
     settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-    with Consul(folder, settings=settings, token=ROOT) as real, contextlib.closing(Server(real.http)) as server:
+    with Consul(folder, settings=settings, token=ROOT) as real, with_tokens(real.http) as server:
+        yield server
+
+
+@contextlib.contextmanager
+def with_tokens(address: str) -> Iterator[Server]:
+    with contextlib.closing(Server(address)) as server:
         for name, rules in RULES.items():
             for path, body in (
                 ("acl/policy", {"Name": name, "Rules": rules}),
@@ -271,33 +255,6 @@ def running_consul(folder: Path) -> Iterator[Server]:
                 status, text = server.send("PUT", path, json.dumps(body), ROOT)
                 assert status == 200, text
         yield server
-
-
-def start_node(folder: Path) -> tuple[ServerProcess, str]:
-    """Start the node, and return its process and HTTP address."""
-    ports = free_ports(3)
-    tokens = "".join(
-        f"[acl.tokens.{json.dumps(name)}]\nsecret = \"{SECRETS[name]}\"\nrules = '''{rules}'''\n"
-        for name, rules in RULES.items()
-    )
-    file = folder / "node.toml"
-    file.write_text(NODE.format(*ports, root=ROOT) + tokens)
-    node = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], folder / "log")
-    node.start()
-    address = f"127.0.0.1:{ports[2]}"
-
-    def works() -> bool:
-        assert node.alive, node.output()
-        with contextlib.suppress(OSError, KeyError, ValueError):
-            server = Server(address)
-            try:
-                return all(server.send(*request, ROOT)[0] == 200 for request in SETUP)
-            finally:
-                server.close()
-        return False
-
-    wait_until(works, 60, "the node serves")
-    return node, address
 
 
 @pytest.mark.parametrize("name", TOKENS)

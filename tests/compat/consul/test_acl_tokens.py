@@ -25,7 +25,6 @@ from quorate.testing import Registry
 TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-NODE_SETTINGS = f'[acl.tokens]\ninitial_management = "{ROOT}"\n'
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
 GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
@@ -198,7 +197,7 @@ def comparable(text: str) -> object:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=NODE_SETTINGS) as running:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, token=ROOT) as running:
         yield running
 
 

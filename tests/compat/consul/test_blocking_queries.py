@@ -325,5 +325,6 @@ def test_members_have_the_same_indexes(tmp_path: Path) -> None:
         leader = nodes.nodes.index(nodes.leader())
         before = members[leader].call("GET", "health/service/consul")
         members[leader].start("GET", f"health/service/consul?{before.position}&wait=10m")
-        nodes.nodes[leader - 1].process.stop()
-        assert len(members[leader].result().content) == 2
+        nodes.nodes[leader - 1].request("PUT", "/v1/agent/leave")
+        assert members[leader].result().position != before.position
+        wait_until(lambda: len(members[leader].call("GET", "health/service/consul").content) == 2, TIMEOUT, "it left")

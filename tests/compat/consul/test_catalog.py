@@ -1,7 +1,7 @@
 """The same service calls go to Quorate's registry and to real Consul, and the responses must match field by field.
 
 Values that must differ are omitted or normalized: indexes, hashes, the name and ID of the agent's node, and the service
-``consul``. Our client has no agent here, so its node has no ``serfHealth`` and is not the server's node.
+``consul``.
 """
 
 import contextlib
@@ -88,10 +88,8 @@ class ScriptRun:
         return status, body, headers
 
     def _is_about_agent(self, item: Any) -> bool:
-        """Return whether a list's item is an agent's liveness check, or the node of our member."""
-        return isinstance(item, dict) and (
-            item.get("CheckID") == "serfHealth" or item.get("Node") == "node-1" != self.node
-        )
+        """Return whether a list's item is an agent's liveness check."""
+        return isinstance(item, dict) and item.get("CheckID") == "serfHealth"
 
     def _normalize(self, found: Any) -> Any:
         if isinstance(found, list):

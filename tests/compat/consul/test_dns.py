@@ -122,7 +122,7 @@ def running_consul(folder: Path) -> Iterator[int]:
 @pytest.fixture(scope="module")
 def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     (port,) = free_ports(1)
-    with RegistryNodes(tmp_path_factory.mktemp("ours"), extra=f'dns = "127.0.0.1:{port}"\n') as nodes:
+    with RegistryNodes(tmp_path_factory.mktemp("ours"), settings={"ports": {"dns": port}}) as nodes:
         fill(nodes.http[0])
         yield port
 

@@ -166,7 +166,7 @@ def service() -> Iterator[Service]:
 
 @pytest.fixture(scope="module")
 def member() -> Iterator[Member]:
-    with running_cluster(registry=Registry(config={"registry.enable_script_checks": True})) as cluster:
+    with running_cluster(registry=Registry(config={"enable_script_checks": True})) as cluster:
         yield cluster.registry[1]
         assert "Traceback" not in Path(cluster.registry[1].log).read_text()
 

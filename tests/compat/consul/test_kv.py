@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 from tests.support import soaking
-from tests.support.clusters import http_addresses, running_cluster, steady_kv_spec
+from tests.support.clusters import http_addresses, running_cluster, steady_registry_spec
 from tests.support.consul import SESSION_TTL_MIN
 from tests.support.consul_agents import Consul
 from tests.support.recordings import Original, Recording
@@ -48,8 +48,8 @@ REPETITION = re.compile(r"(.{4})\1{999,}")
 
 @pytest.fixture(scope="module")
 def ours() -> Iterator[str]:
-    with running_cluster(kv=steady_kv_spec({"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster:
-        yield http_addresses(cluster.kv)[0]
+    with running_cluster(**steady_registry_spec({"session_ttl_min": SESSION_TTL_MIN})) as cluster:
+        yield http_addresses(cluster.registry)[0]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.support.clusters import http_addresses, running_cluster, steady_leader
+from tests.support.clusters import http_addresses, running_cluster
 from tests.support.consul import program, why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
@@ -19,22 +19,22 @@ from tests.support.processes import wait_until
 from quorate.registry.client.aio import Client as AsyncClient
 from quorate.registry.client.errors import LockTimeoutError, RequestRejectedError
 from quorate.registry.client.sync import Client
-from quorate.testing import Kv, KvService
+from quorate.testing import Registry, RegistryService
 
 TIMEOUT = 30.0
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=Kv(3, config={"consul.session_ttl_min": "1s"})) as running:
-        yield running.kv
+def cluster() -> Iterator[RegistryService]:
+    with running_cluster(registry=Registry(3, config={"session_ttl_min": "1s"}), zookeeper=1) as running:
+        yield running.registry
 
 
 @pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=[NEEDS_CONSUL, pytest.mark.soak])])
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if request.param == "ours":
-        cluster: KvService = request.getfixturevalue("cluster")
+        cluster: RegistryService = request.getfixturevalue("cluster")
         yield cluster.consul
     else:
         with Consul(tmp_path_factory.mktemp("real") / "consul") as running:
@@ -233,7 +233,7 @@ def test_lost_lock_terminates_the_command(addresses: str) -> None:
     assert wait_for_exit(running) == (1, "", "quorate: lock lost was lost, and the command was terminated\n")
 
 
-def test_lock_survives_the_death_of_a_member(cluster: KvService) -> None:
+def test_lock_survives_the_death_of_a_member(cluster: RegistryService) -> None:
     """The client fails over to another member and keeps its lock through the leader election."""
     addresses = cluster.consul
 
@@ -249,10 +249,9 @@ def test_lock_survives_the_death_of_a_member(cluster: KvService) -> None:
         asyncio.run(hold())
     finally:
         cluster[1].start()
-        steady_leader(cluster)
 
 
-def test_disconnected_holder_reports_its_lock_as_lost(cluster: KvService) -> None:
+def test_disconnected_holder_reports_its_lock_as_lost(cluster: RegistryService) -> None:
     """A disconnected holder reports its lock as lost before the store grants it to another client."""
 
     async def hold() -> None:
@@ -268,7 +267,6 @@ def test_disconnected_holder_reports_its_lock_as_lost(cluster: KvService) -> Non
                 cluster[2].resume()
 
     asyncio.run(hold())
-    steady_leader(cluster)
 
 
 @NEEDS_CONSUL

@@ -1,7 +1,4 @@
-"""Two hosts without an agent get from our registry what they get from Consul with an agent on each.
-
-The hosts are the source addresses 127.0.0.2 and 127.0.0.3.
-"""
+"""Two hosts with an agent each get the same from Quorate as from Consul. They are 127.0.0.2 and 127.0.0.3."""
 
 import http.client
 import json
@@ -12,7 +9,6 @@ import pytest
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, TIMEOUT_S, Agents
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes
 
 from quorate.cli.main import main
 
@@ -54,22 +50,11 @@ class Host(NamedTuple):
         wait_until(lambda: healthy() == list(addresses), TIMEOUT_S, f"{service} is healthy on {addresses}")
 
 
-@pytest.fixture(scope="module")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    with RegistryNodes(tmp_path_factory.mktemp("nodes"), 2, extra="enable_script_checks = true") as running:
-        yield running.http
-
-
 @pytest.fixture(scope="module", params=CONSUL_IN_SOAK)
-def hosts(
-    request: pytest.FixtureRequest, ours: list[str], tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[list[Host]]:
-    if request.param != CONSUL:
-        yield [Host(A, ours[0]), Host(B, ours[1])]
-        return
-    if why_no_consul():
+def hosts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Host]]:
+    if request.param == CONSUL and why_no_consul():
         pytest.skip(why_no_consul())
-    with Agents(tmp_path_factory.mktemp("consul"), CONSUL) as agents:
+    with Agents(tmp_path_factory.mktemp("agents"), request.param) as agents:
         server = agents.server("a", host=A)
         yield [Host(A, server.http), Host(B, agents.client("b", server, host=B).http)]
 
@@ -154,31 +139,13 @@ def test_catalog_rules_for_node_ids_and_names(hosts: list[Host]) -> None:
     assert state("third") == (IDS[3], [])
 
 
-def test_client_registers_at_one_member_and_heartbeats_at_another(ours: list[str]) -> None:
-    Host(A, ours[0]).register("moving", "critical")
-    Host(A, ours[1]).put("agent/check/pass/service:moving")
-    Host(B, ours[0]).expect_healthy("moving", A)
-
-
-@pytest.mark.parametrize(
-    "check", [{"HTTP": "http://localhost:1/"}, {"TCP": "127.0.0.1:1"}, {"GRPC": "[::1]:1/db"}, {"Args": ["true"]}]
-)
-def test_check_of_the_local_machine_is_refused_from_another_host(ours: list[str], check: dict[str, object]) -> None:
-    check = {"Name": "local", "Interval": "1h", **check}
-    remote, local = Host(A, ours[0]), Host("127.0.0.1", ours[0])
-    for path, body in (("check", check), ("service", {"Name": "local", "Check": check})):
-        status, text = remote.send("PUT", f"agent/{path}/register", body)
-        assert status == 400
-        assert f"{A} has no agent, so a server would run the check against its own machine" in text
-        local.put(f"agent/{path}/register", body)
-
-
-def test_command_deregisters_another_hosts_instance_by_node(
-    ours: list[str], capsys: pytest.CaptureFixture[str]
+def test_command_deregisters_an_external_instance_by_node(
+    hosts: list[Host], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    Host(B, ours[0]).register("job")
-    command = ["registry", "deregister", "job", "--address", ours[1], "--timeout", "60"]
+    a, b = hosts
+    a.put("catalog/register", {"Node": "external", "Address": "10.0.0.1", "Service": {"Service": "job"}})
+    command = ["registry", "deregister", "job", "--address", b.server, "--timeout", "60"]
     assert main(command) == 1
-    assert "expected --node with one of: addr-127-0-0-3" in capsys.readouterr().err
-    assert main([*command, "--node", "addr-127-0-0-3"]) == 0
-    assert Host(B, ours[0]).get("catalog/service/job") == []
+    assert "expected --node with one of: external" in capsys.readouterr().err
+    assert main([*command, "--node", "external"]) == 0
+    assert a.get("catalog/service/job") == []

@@ -17,10 +17,10 @@ import pytest
 from tests.support import soaking
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
-from tests.support.kv_cluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.patroni import LOOP_WAIT, SCOPE, TIMEOUT, PatroniCluster, Writers, why_no_patroni
 from tests.support.processes import wait_until
+from tests.support.registry_nodes import RegistryNodes
 
 STORE = 3
 """The number of store members. The PostgreSQL namespaces follow theirs."""
@@ -71,15 +71,21 @@ def partition_primary(cluster: PatroniCluster, store: str, delay: float) -> tupl
     return last - cut, first - cut
 
 
+def servers_in(network: Network, folder: Path) -> RegistryNodes:
+    """Return servers in the first namespaces."""
+    hosts, prefixes = [network.host(at) for at in range(STORE)], [network.prefix(at) for at in range(STORE)]
+    return RegistryNodes(folder, STORE, hosts=hosts, prefixes=prefixes)
+
+
 @pytest.mark.timeout(1200)
 def test_partitioned_primary_stops_before_a_new_one_starts(tmp_path: Path) -> None:
     with (
         network_of(2) as network,
-        KvCluster(tmp_path, STORE, network=network) as store,
-        PatroniCluster(network, dict.fromkeys((STORE, STORE + 1), store.http(1))) as cluster,
+        servers_in(network, tmp_path) as store,
+        PatroniCluster(network, dict.fromkeys((STORE, STORE + 1), store.http[0])) as cluster,
     ):
         # This is the worst moment, because the primary's next poll of the store is furthest away.
-        partition_primary(cluster, store.http(1), 0)
+        partition_primary(cluster, store.http[0], 0)
         # Patroni shuts down at once if it can reach the store.
         network.heal()
 
@@ -110,8 +116,8 @@ def test_repeated_partitions_of_the_primary(kind: str, tmp_path: Path, capsys: p
             consul = stack.enter_context(Consul(tmp_path / "consul", network.host(0), network.prefix(0)))
             stores = dict.fromkeys(members, consul.http)
         else:
-            ours = stack.enter_context(KvCluster(tmp_path, STORE, network=network))
-            stores = {0: ours.http(1), 1: ours.http(2)} if kind == "beside" else dict.fromkeys(members, ours.http(1))
+            ours = stack.enter_context(servers_in(network, tmp_path))
+            stores = {0: ours.http[0], 1: ours.http[1]} if kind == "beside" else dict.fromkeys(members, ours.http[0])
         cluster = stack.enter_context(PatroniCluster(network, stores))
         for number in range(soaking.rounds(ROUNDS, ROUND_SECONDS)):
             delay = 0 if number % 2 == 0 else rng.uniform(0, LOOP_WAIT)

@@ -10,7 +10,6 @@ import ssl
 import subprocess
 import threading
 import time
-import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from http.client import HTTPConnection, HTTPException
@@ -23,7 +22,6 @@ import pytest
 import trustme
 from kazoo.client import KazooClient
 from tests.support import consul
-from tests.support.clusters import running_cluster
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
@@ -350,7 +348,7 @@ def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> Non
         TIMEOUT_S,
         "the server has written the ACL record",
     )
-    for path, status in (("/v1/catalog/nodes", 200), ("/metrics", 404), ("/v1/agent/services", 404)):
+    for path, status in (("/v1/catalog/nodes", 200), ("/metrics", 404), ("/v1/agent/services", 501)):
         with contextlib.closing(HTTPConnection(server.lan, timeout=TIMEOUT_S)) as agent_port:
             agent_port.request("GET", f"{path}?stale")
             assert agent_port.getresponse().status == status
@@ -488,18 +486,6 @@ def test_agents_serve_eureka_and_the_console(agents: Agents) -> None:
         assert send(agent, "GET", "/ui/").status == 200
         assert f"app-{agent.name}".encode() in send(agent, "GET", "/ui/consul/services").body
         assert send(agent, "GET", "/metrics").status == 404
-
-
-def test_a_member_of_quorate_serve_lists_its_peers() -> None:
-    with running_cluster(registry=1) as cluster:
-        url = f"http://{cluster.registry.consul}/v1/operator/raft/configuration?stale"
-
-        def peers() -> list[tuple[str, bool]]:
-            with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
-                return [(one["Node"], one["Voter"]) for one in json.load(response)["Servers"]]
-
-        # A member may serve the catalog before it is on the member list.
-        wait_until(lambda: peers() == [("node-1", True)], TIMEOUT_S, "the member lists itself")
 
 
 def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:

@@ -17,6 +17,7 @@ from tests.support.clusters import http_addresses, running_cluster, zookeeper_sp
 from tests.support.consul_agents import QUORATE, Agents, Consul, Reply
 from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX
 from quorate.testing import Member, Registry
@@ -206,14 +207,15 @@ def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
             assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
 
 
-def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
+def test_save_and_restore_through_a_client_agent(tmp_path: Path) -> None:
     values = {f"kv/{number}": random.Random(number).randbytes(400_000) for number in range(4)}
-    for path, value in values.items():
-        call(single, "PUT", path, value)
     file = tmp_path / "backup.snap"
-    with Agents(tmp_path, QUORATE) as agents:
+    with RegistryNodes(tmp_path, token=ROOT) as nodes, Agents(tmp_path, QUORATE) as agents:
+        single, lan = nodes.http[0], nodes.nodes[0].process.lan
+        for path, value in values.items():
+            call(single, "PUT", path, value)
         settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"agent": ROOT}}}
-        agent = agents.start("a", f"-retry-join={single}", settings=settings, token=ROOT).wait_for_catalog()
+        agent = agents.start("a", f"-retry-join={lan}", settings=settings, token=ROOT).wait_for_catalog()
         succeed(agent.http, "save", file)
         call(single, "DELETE", "kv/?recurse")
         succeed(agent.http, "restore", file)

@@ -142,10 +142,6 @@ def consul_at(nodes: RegistryNodes, member: int) -> consul.Consul:
     return consul.Consul(port=int(nodes.http[member].rpartition(":")[2]))
 
 
-def test_two_members_warn_that_they_survive_no_failure(nodes: RegistryNodes) -> None:
-    assert all("the registry has two members" in node.process.output() for node in nodes.nodes)
-
-
 def test_python_client(nodes: RegistryNodes) -> None:
     """A client registers, outlives its lease, changes its status and leaves. A client on another member sees it all."""
     health = consul_at(nodes, 1).health
@@ -249,7 +245,7 @@ def test_instance_can_fail_after_an_override_to_up(nodes: RegistryNodes) -> None
 
 def test_self_preservation(tmp_path: Path) -> None:
     """Expiring one of two instances would exceed the self-preservation threshold."""
-    with RegistryNodes(tmp_path, extra="[registry.eureka]\nself_preservation = true\n") as nodes:
+    with RegistryNodes(tmp_path, settings={"eureka": {"self_preservation": True}}) as nodes:
         consul_ = consul_at(nodes, 0)
         health = consul_.health
         register(nodes.http[0], "lost", 1)

@@ -23,8 +23,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     if reason := why_no_eureka():
         pytest.skip(reason)
     (port,) = free_ports(1)
-    table = f'[registry.eureka]\npeers = ["http://127.0.0.1:{port}/eureka/"]\n'
-    nodes = RegistryNodes(tmp_path_factory.mktemp("ours"), 2, extra=table)
+    ours = {"eureka": {"peers": [f"http://127.0.0.1:{port}/eureka/"]}}
+    nodes = RegistryNodes(tmp_path_factory.mktemp("ours"), 2, settings=ours)
     # Eureka ignores a peer that has its own host name, whatever the port.
     zone = f"http://localhost:{nodes.http[0].rpartition(':')[2]}/eureka/"
     settings = (f"--eureka.client.service-url.defaultZone={zone}", "--eureka.instance.hostname=127.0.0.1")

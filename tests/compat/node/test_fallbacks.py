@@ -108,6 +108,7 @@ def use_every_service(services: dict[str, list[str]]) -> None:
     with Client(services["kv"]) as store:
         store.put("a", b"1")
     http = f"http://{services['consul'][0]}"
+    urllib.request.urlopen(urllib.request.Request(f"{http}/v1/kv/a", b"1", method="PUT")).close()
     with urllib.request.urlopen(f"{http}/v1/kv/a?raw") as response:
         assert response.read() == b"1"
     urllib.request.urlopen(
@@ -127,7 +128,7 @@ def test_every_service_works(missing: str, tmp_path: Path) -> None:
         use_every_service(up.services())
     finally:
         up.end()
-    for service in ("zookeeper", "kafka", "kv", "sentinel"):
+    for service in ("zookeeper", "kafka", "kv", "consul", "sentinel"):
         log = (tmp_path / "data" / service / "1" / "log").read_text()
         assert f"lacks {missing}" in log
         assert "Traceback" not in log

@@ -95,7 +95,7 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
 @pytest.fixture(scope="module")
 def everything(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Shell, "subprocess.CompletedProcess[str]"]]:
     with closing(Shell(tmp_path_factory.mktemp("everything"))) as shell:
-        words = ["--services", "kafka=1,registry=1,sentinel=1,redis=2", "--standard-ports", "--bind", BIND]
+        words = ["--services", "kafka=1,kv=1,registry=1,sentinel=1,redis=2", "--standard-ports", "--bind", BIND]
         tries = []
 
         def started() -> bool:
@@ -199,7 +199,7 @@ def test_commands_find_the_cluster(everything: Everything) -> None:
     shell.output("registry", "register", "web", "--port", 80, *WAIT)
     wait_until(lambda: "web" in shell.output("registry", "list", *WAIT), TIMEOUT_S, "the service is listed")
     assert shell.output("lock", *WAIT, "job", "echo", "held") == "held\n"
-    assert f"{BIND}:8500" in shell.output("member", "list")
+    assert f" {BIND}:" in shell.output("member", "list")
     assert "kafka/1" in shell.output("fault", "members")
     assert f"{BIND}:9092" in shell.output("status", "--wait", 60)
     assert "znodes" in shell.output("backup", "zookeeper", "znodes")
@@ -240,6 +240,8 @@ def test_a_taken_standard_port_is_an_error(everything: Everything, shell: Shell)
         ("zookeeper.tickTime=x", "tickTime is 'x', expected a whole number"),
         ("sentinel.parallel-syncs=x", "sentinel parallel-syncs: "),
         ("redis.masterauht=secret", "masterauht: Bad directive or wrong number of arguments\n"),
+        ("consul.session_ttl_min=x", "session_ttl_min: expected a duration"),
+        ("consul.enable_debug=true", "enable_debug: no effect"),
         ("kv.history=x", "kv.history: expected a number from 0 to"),
     ],
 )
@@ -333,9 +335,9 @@ def test_controllers_follow_new_ports_after_a_snapshot(shell: Shell) -> None:
 
 
 def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
-    """A snapshot has the members' addresses. Followers forward Consul's writes to the leader's client address."""
+    """A snapshot has the members' addresses. Consul's servers must find each other at new ports too."""
     folder = shell.root / "data"
-    first = shell.up(folder, "--services", "kv=2", "--set", "kv.snapshot_mib=1")
+    first = shell.up(folder, "--services", "kv=2,consul=2", "--set", "kv.snapshot_mib=1")
     with Client(first["kv"], timeout=TIMEOUT_S) as store:
 
         def snapshots() -> bool:
@@ -344,13 +346,14 @@ def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
 
         wait_until(snapshots, TIMEOUT_S, "both members have a snapshot")
     shell.output("down")
-    second = shell.up(folder, "--services", "kv", "--bind", BIND)
+    second = shell.up(folder, "--services", "kv,consul", "--bind", BIND)
     for address in second["consul"].split(","):
         assert http(address, "/v1/kv/small", b"1") is True
     shell.output("down")
 
     forget_ports(folder, "kv")
-    third = shell.up(folder, "--services", "kv", *WAIT)
+    forget_ports(folder, "consul")
+    third = shell.up(folder, "--services", "kv,consul", *WAIT)
     for address in third["consul"].split(","):
         assert http(address, "/v1/kv/moved", b"1") is True
     with Client(third["kv"], timeout=TIMEOUT_S) as store:
@@ -362,7 +365,7 @@ def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
 @pytest.mark.parametrize(
     ("text", "words", "message"),
     [
-        ('[kv]\npassword = "secret"', ("--bind", "0.0.0.0"), "kv: the password protects only the HTTP port"),
+        ('[kv]\npassword = "secret"', (), "kv.password is not known"),
         ("[kafka]\ntls = true", (f"--set=kafka.authorizer.class.name={AUTHORIZER}",), "kafka: an authorizer needs"),
     ],
 )
@@ -374,14 +377,14 @@ def test_security_that_would_not_hold_is_refused(shell: Shell, text: str, words:
 
 
 def test_start_without_the_earlier_security_gets_a_warning(shell: Shell) -> None:
-    (shell.cwd / "security.toml").write_text('[kv]\npassword = "secret"\n')
-    secured = ("--services", "kv=1", "--security", "security.toml")
-    starts = (secured, secured, ("--services", "kafka=1"), ("--services", "kv=1"))
+    (shell.cwd / "security.toml").write_text('[consul]\npassword = "secret"\n')
+    secured = ("--services", "consul=1", "--security", "security.toml")
+    starts = (secured, secured, ("--services", "kafka=1"), ("--services", "consul=1"))
     warned = []
     for words in starts:
         done = shell.try_up(shell.root / "data", *words)
         assert done.returncode == 0, done
-        warned.append("no longer required: kv password" in done.stderr)
+        warned.append("no longer required: consul password" in done.stderr)
         shell.output("down")
     assert warned == [False, False, False, True]
 

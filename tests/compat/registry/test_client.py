@@ -21,7 +21,7 @@ from tests.support.snippets import DOCS, snippet
 from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.registry.client.aio import Client as AsyncClient
-from quorate.registry.client.errors import RequestRejectedError, UnreachableError
+from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
 
@@ -87,9 +87,10 @@ def test_heartbeats_keep_an_instance_healthy(addresses: list[str]) -> None:
                 break
         assert states == [1, 0]
         assert [one.status for one in client.instances("beating", healthy=False)] == ["critical"]
+        process.stdout.close()
+    with Client(addresses[1]) as client:
         assert client.deregister("beating")
         assert not client.deregister("beating")
-        process.stdout.close()
 
 
 def test_heartbeat_restores_a_deleted_registration(addresses: list[str]) -> None:
@@ -100,10 +101,10 @@ def test_heartbeat_restores_a_deleted_registration(addresses: list[str]) -> None
 
 def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
     """The watch also sees changes that happen while no member responds."""
-    first, second, _ = nodes.nodes
+    first, second, third = nodes.nodes
 
     async def work() -> None:
-        async with AsyncClient(nodes.http[:2]) as client, AsyncClient(second.address) as other:
+        async with AsyncClient(nodes.http[:2]) as client, AsyncClient(third.address) as other:
             states = client.watch("moving")
 
             async def wait_for_ids(wanted: Sequence[str]) -> None:
@@ -122,10 +123,9 @@ def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
             waiting = asyncio.create_task(wait_for_ids(["moving-2"]))
             second.process.kill()
             await asyncio.to_thread(first.start)
-            async with AsyncClient(first.address) as third:
-                await third.deregister("moving-1")
+            await other.deregister("moving-1")
             await waiting
-            await client.deregister("moving-2")
+            await other.deregister("moving-2")
             await wait_for_ids([])
 
     try:
@@ -154,12 +154,6 @@ def test_client_errors(nodes: RegistryNodes) -> None:
         Client("nowhere")
     with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a valid lock name"):
         client.lock("a/..")
-    with (
-        running_cluster(kv=1) as cluster,
-        Client(cluster.kv.consul) as client,
-        pytest.raises(RequestRejectedError, match=r"no service registry: .* \[registry\]"),
-    ):
-        client.register("x")
 
 
 def test_documentation_example(capsys: pytest.CaptureFixture[str]) -> None:

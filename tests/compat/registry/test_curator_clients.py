@@ -48,11 +48,11 @@ class Curator:
 
 
 @contextmanager
-def bridged(kind: str, folder: Path, extra: str = "") -> Iterator[tuple[Ensemble, RegistryNode]]:
+def bridged(kind: str, folder: Path, spring: bool = False) -> Iterator[tuple[Ensemble, RegistryNode]]:
     """Run a ZooKeeper server of this kind, and a registry node with the bridge to it."""
     with (
         Ensemble([kind], folder / "ensemble") as ensemble,
-        RegistryNodes(folder, ensemble=ensemble.addresses, extra=extra) as nodes,
+        RegistryNodes(folder, settings={"zookeeper": {"ensemble": ensemble.addresses, "spring": spring}}) as nodes,
     ):
         yield ensemble, nodes.nodes[0]
 
@@ -70,7 +70,7 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
     try:
         body = {"ID": "w1", "Name": "web", "Address": "10.0.0.5", "Port": 80}
         node.request("PUT", "/v1/agent/service/register", body)
-        shown = "addr-127-0-0-1:w1=http://10.0.0.5:80"
+        shown = "node-1:w1=http://10.0.0.5:80"
         wait_until(lambda: curator.execute("find web") == shown, TIMEOUT, "Curator finds the instance")
         wait_until(lambda: curator.execute("cached web") == shown, TIMEOUT, "Curator's cache has the instance")
         assert curator.execute("names") == "web"
@@ -94,13 +94,13 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
 
 
 def test_spring_clients_see_metadata(tmp_path: Path) -> None:
-    with bridged(OURS, tmp_path, "spring = true\n") as (ensemble, node):
+    with bridged(OURS, tmp_path, spring=True) as (ensemble, node):
         curator = Curator(ensemble, "spring")
         try:
             instance = {"ID": "m1", "Name": "meta", "Port": 80, "Meta": {"zone": "a"}}
             node.request("PUT", "/v1/agent/service/register", instance)
             wait_until(
-                lambda: curator.execute("find meta").startswith("addr-127-0-0-1:m1="),
+                lambda: curator.execute("find meta").startswith("node-1:m1="),
                 TIMEOUT,
                 "Curator finds the instance",
             )

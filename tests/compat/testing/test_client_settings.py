@@ -24,7 +24,7 @@ from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError
 from quorate.inspection.kafka import KafkaClient, Login
-from quorate.testing import Cluster, ClusterError, Kafka, KafkaService, Kv, Registry, Sentinel, ZooKeeper
+from quorate.testing import Cluster, ClusterError, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
 
 TIMEOUT_S = 60
 AWKWARD = """p@ss "w\\ord'; #,=ok"""
@@ -194,10 +194,10 @@ def test_consul_and_eureka_clients(spec: Registry, monkeypatch: pytest.MonkeyPat
 
 
 def test_consul_client_gets_a_running_member() -> None:
-    with Cluster(kv=3) as cluster:
-        for member in cluster.kv.members:
+    with Cluster(registry=3, zookeeper=1) as cluster:
+        for member in cluster.registry.members:
             member.kill()
-            assert consul.Consul(**cluster.kv.py_consul_config()).http.port != member.ports["http"]
+            assert consul.Consul(**cluster.registry.py_consul_config()).http.port != member.ports["http"]
             member.start()
 
 
@@ -205,13 +205,12 @@ def test_sizes_settings_and_ports() -> None:
     port = free_row(4)
     kafka = Kafka(1, port=port, config={"num.partitions": 4, "auto.create.topics.enable": False})
     sentinel = Sentinel(1, port=port + 1, redis_port=port + 2, redis_nodes=1, redis_config={"appendonly": False})
-    with Cluster(
-        kafka=kafka, sentinel=sentinel, kv=Kv(1, port=port + 3, config={"kv.history": 50}, token="t0ken"), zookeeper=3
-    ) as cluster:
+    registry = Registry(1, port=port + 3, config={"session_ttl_min": "1s"}, token="t0ken")
+    with Cluster(kafka=kafka, sentinel=sentinel, registry=registry, zookeeper=3) as cluster:
         assert cluster.kafka.hosts == f"127.0.0.1:{port}"
         assert (cluster.sentinel.hosts, cluster.redis.hosts) == ([("127.0.0.1", port + 1)], [("127.0.0.1", port + 2)])
-        assert cluster.kv.consul == f"127.0.0.1:{port + 3}"
-        assert consul.Consul(**cluster.kv.py_consul_config()).kv.put("key", "value")
+        assert cluster.registry.consul == f"127.0.0.1:{port + 3}"
+        assert consul.Consul(**cluster.registry.py_consul_config()).kv.put("key", "value")
         assert len(cluster.zookeeper.members) == 3
         assert cluster.kafka.produce("wide", "last", partition=3)[0].partition == 3
         assert redis.Redis(*cluster.redis.hosts[0]).config_get("appendonly") == {"appendonly": "no"}

@@ -25,12 +25,17 @@ SECRET = "a-secret-of-the-annex"
 """The value of every password and token."""
 PORTS = {
     "zookeeper": ("client", "client_tls", "quorum_tls", "election_tls", "admin_tls", "metrics"),
-    "kv": ("client_tls", "peer_tls", "http_tls", "dns"),
+    "kv": ("client_tls", "peer_tls", "http_tls"),
+    "consul": ("http_tls", "dns", "serf_lan", "server"),
     "sentinel": ("client_tls", "metrics"),
     "kafka": ("client_tls", "login_tls", "controller_tls"),
     "txn": ("metrics",),
 }
-_COMMANDS = {"kv": "serve", "txn": "txn serve --http {host}:{metrics} --config"}
+_COMMANDS = {
+    "kv": "serve",
+    "consul": "consul agent -config-format=hcl -config-file",
+    "txn": "txn serve --http {host}:{metrics} --config",
+}
 _FILES = {
     "zookeeper": """
 dataDir={folder}/zookeeper
@@ -73,12 +78,18 @@ members = [{{ id = 1, peer = "{host}:{peer_tls}", client = "{host}:{client_tls}"
 certificate = "own.pem"
 key = "own.key"
 authority = "ca.pem"
-[registry]
-ensemble = "{host}:{ensemble}"
-dns = "{host}:{dns}"
-[acl]
-default_policy = "allow"
-tokens.initial_management = "{secret}"
+""",
+    "consul": """
+server = true
+bootstrap = true
+node_name = "extra"
+data_dir = "{folder}/consul"
+bind_addr = "{host}"
+ports {{ http = -1, https = {http_tls}, dns = {dns}, serf_lan = {serf_lan}, server = {server} }}
+limits {{ http_max_conns_per_client = 0 }}
+tls {{ https {{ cert_file = "{folder}/own.pem", key_file = "{folder}/own.key" }} }}
+zookeeper {{ ensemble = "{host}:{ensemble}" }}
+acl {{ enabled = true, default_policy = "allow", tokens {{ initial_management = "{secret}" }} }}
 """,
     "sentinel": """
 bind {host}
@@ -197,9 +208,10 @@ class ExtraNodes:
                 b"Mode: leader" in self.exchange("zookeeper", "client_tls", b"srvr")
                 and self.exchange("sentinel", "client_tls", b"PING\r\n") == b"+PONG\r\n"
                 and bool(self.exchange("kafka", "client_tls", encode_request(Api.API_VERSIONS, 0, 1, "judge", {})))
-                and self.http("kv", "http_tls", "/v1/kv/z/judged", "1") == (200, b"true")
-                and self.http("kv", "http_tls", "/v1/catalog/register", web)[0] == 200
-                and bool(dns.query.udp(question, HOST, TIMEOUT, self.ports["kv"]["dns"]).answer)
+                and self.http("consul", "http_tls", "/v1/kv/z/judged", "1") == (200, b"true")
+                and self.http("consul", "http_tls", "/v1/catalog/register", web)[0] == 200
+                and bool(dns.query.udp(question, HOST, TIMEOUT, self.ports["consul"]["dns"]).answer)
+                and self.http("kv", "http_tls", "/metrics")[0] == 200
                 and all(self.http(name, "metrics", "/metrics")[0] == 200 for name in ("zookeeper", "sentinel", "txn"))
             )
         except (ConnectionError, ssl.SSLEOFError):

@@ -4,7 +4,6 @@ import contextlib
 import socket
 from collections.abc import Callable, Iterator
 
-import consul
 import redis
 from kafka import KafkaConsumer
 from kazoo.client import KazooClient
@@ -61,21 +60,6 @@ def _store(address: str) -> None:
         client.delete("recorded/a")
 
 
-def _http(address: str) -> None:
-    host, _, port = address.partition(":")
-    client = consul.Consul(host, int(port))
-    client.kv.put("recorded/a", b"1")
-    client.kv.get("recorded", recurse=True)
-    client.agent.service.register("recorded", port=80, tags=["a"])
-    client.health.service("recorded")
-    client.catalog.services()
-    session = client.session.create(ttl=10)
-    client.kv.put("recorded/lock", b"", acquire=session)
-    client.session.destroy(session)
-    client.agent.service.deregister("recorded")
-    client.kv.delete("recorded", recurse=True)
-
-
 def _sentinel(address: str) -> None:
     host, _, port = address.partition(":")
     with redis.Redis(host, int(port), socket_timeout=TIMEOUT) as client:
@@ -96,7 +80,6 @@ def _kafka(address: str) -> None:
 CLIENTS: dict[str, Callable[[str], None]] = {
     "zookeeper/client": _zookeeper,
     "kv/client": _store,
-    "kv/http": _http,
     "sentinel/client": _sentinel,
     "kafka/client": _kafka,
 }

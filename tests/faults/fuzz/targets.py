@@ -33,9 +33,11 @@ GENERATORS: dict[str, InputGenerator] = {
     "zookeeper/quorum": frames.quorum_bytes,
     "zookeeper/admin": _corrupting(ports.admin_requests),
     "kv/client": _corrupting(ports.store_requests, sized=True),
-    "kv/http": _corrupting(ports.http_requests),
-    "kv/dns": _corrupting(ports.dns_questions),
-    "kv/datagrams": ports.dns_question,
+    "kv/http": _corrupting(ports.scrapes),
+    # test_agent_ports.py speaks the protocols between agents.
+    **{f"consul/{name}": _corrupting(ports.http_requests) for name in ("http", "serf_lan", "server")},
+    "consul/dns": _corrupting(ports.dns_questions),
+    "consul/datagrams": ports.dns_question,
     "kv/administration": _corrupting(ports.member_requests),
     "sentinel/client": _corrupting(ports.sentinel_requests),
     "kafka/client": _corrupting(ports.kafka_requests, sized=True),
@@ -120,5 +122,6 @@ def targets_of(cluster: Cluster, extra_nodes: ExtraNodes) -> Iterator[Target]:
         for name, port in own.items():
             target = conversations.target(f"{owner}/{name}", 1, port)
             yield target._replace(tls=tuple(extra_nodes.contexts)) if name.endswith("_tls") else target
-    yield conversations.target("kv/datagrams", 1, extra_nodes.ports["kv"]["dns"])._replace(kind=socket.SOCK_DGRAM)
+    dns = extra_nodes.ports["consul"]["dns"]
+    yield conversations.target("consul/datagrams", 1, dns)._replace(kind=socket.SOCK_DGRAM)
     yield conversations.target("kv/administration", 1, str(extra_nodes.folder / "kv/1/data" / SOCKET))

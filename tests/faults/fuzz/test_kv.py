@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import http.client
-import json
 import random
 import re
 import socket
@@ -23,7 +21,7 @@ from lab.simulation.paxos.digest import digest_of
 from quorate.consul.kv.json import SessionCache, items_body
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
-from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.protocol.results import unpack_result
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 
@@ -97,17 +95,6 @@ def connect(address: str) -> socket.socket:
     return socket.create_connection((host, int(port)), TIMEOUT_S)
 
 
-def get(cluster: KvCluster, sid: int, target: str) -> tuple[int, bytes]:
-    """Send an HTTP GET and return the status and body."""
-    connection = http.client.HTTPConnection(cluster.http(sid), timeout=TIMEOUT_S)
-    try:
-        connection.request("GET", target)
-        response = connection.getresponse()
-        return response.status, response.read()
-    finally:
-        connection.close()
-
-
 # ---- Large responses
 
 
@@ -158,47 +145,6 @@ def test_clients_that_do_not_read(cluster: KvCluster, what: str) -> None:
     assert_healthy(cluster)
 
 
-def test_http_clients_that_do_not_read(cluster: KvCluster) -> None:
-    """Each client requests a whole tree, and the leader keeps its role."""
-    leader = cluster.leader()
-    with cluster.client() as client:
-        for number in range(10):
-            client.put(f"tree/{number}", BIG)
-    status, tree = get(cluster, leader, "/v1/kv/tree/?recurse")
-    assert status == 200
-    ballot = cluster.status(leader)
-    assert ballot is not None
-    with growth(cluster) as peak, contextlib.ExitStack() as opened:
-        greedy = [opened.enter_context(connect(cluster.http(leader))) for _ in range(100)]
-        for sock in greedy:
-            sock.sendall(b"GET /v1/kv/tree/?recurse HTTP/1.1\r\nHost: a\r\n\r\n")
-        with cluster.client() as client:
-            for _ in range(50):
-                client.put("small", b"")
-        assert get(cluster, leader, "/v1/kv/small?raw") == (200, b"")
-        assert peak() < 128 * MEBIBYTE + 8 * len(tree)
-    after = cluster.status(leader)
-    assert after is not None
-    assert after["ballot"] == ballot["ballot"]
-    assert_healthy(cluster)
-
-
-def test_transaction_with_an_oversized_result_is_rejected(cluster: KvCluster) -> None:
-    """A small Consul transaction requests a gigabyte."""
-    operations = [{"KV": {"Verb": "get-tree", "Key": "tree"}}] * 128
-    with cluster.client() as client:
-        for number in range(10):
-            client.put(f"tree/{number}", BIG)
-    with growth(cluster) as peak:
-        connection = http.client.HTTPConnection(cluster.http(cluster.leader()), timeout=TIMEOUT_S)
-        connection.request("PUT", "/v1/txn", json.dumps(operations))
-        response = connection.getresponse()
-        assert (response.status, b"too large" in response.read()) == (413, True)
-        connection.close()
-        assert peak() < GROWTH
-    assert_healthy(cluster)
-
-
 # ---- Random commands
 
 
@@ -238,36 +184,7 @@ def test_valid_commands_apply_deterministically_and_render() -> None:
     assert accepted >= {commands.CHANGE_ROWS, commands.STAGE, commands.RESTORE}
 
 
-def _write(sock: socket.socket, data: bytes) -> Result:
-    sock.sendall(wire.request(1, wire.WRITE, wire.U32.pack(0) + data))
-    frames = wire.Frames()
-    while True:
-        for _, status, body in frames.feed(sock.recv(1 << 16)):
-            assert status == wire.DONE
-            return unpack_result(body)
-
-
-@pytest.mark.parametrize("meta", [b"\xff", b"[]", b"{}", b"[" * 4000])
-def test_lease_whose_metadata_is_not_a_session(cluster: KvCluster, meta: bytes) -> None:
-    """Consul's API does not list the lease, but shows its lock as held."""
-    sessions = get(cluster, 1, "/v1/session/list")
-    assert sessions[0] == 200
-    with connect(cluster.client_address(cluster.leader())) as sock:
-        grant = commands.pack_command(commands.GRANT_LEASE, commands.grant_lease_body(0, 600_000, meta=meta))
-        lease = _write(sock, grant).numbers[0]
-        lock = commands.Write(commands.ACQUIRE, b"lock", lease=lease)
-        assert _write(sock, commands.pack_command(commands.COMMIT, commands.commit_body([], [lock]))).status == 0
-        for sid in cluster.processes:
-            assert get(cluster, sid, "/v1/session/list") == sessions
-            status, body = get(cluster, sid, "/v1/kv/lock")
-            assert status == 200
-            assert b'"Session":"00000000-0000-0000-' in body
-        _write(sock, commands.pack_command(commands.REVOKE_LEASES, commands.numbers_body([lease])))
-    assert_healthy(cluster)
-
-
 def test_members_survive_random_writes(cluster: KvCluster) -> None:
-    """After random writes over the native protocol, Consul's API still responds on every member."""
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
     generator = random.Random(SEED)
     for turn in range(20):
@@ -281,8 +198,4 @@ def test_members_survive_random_writes(cluster: KvCluster) -> None:
                     responses = frames.feed(received)
                 if not responses:
                     break  # The command was malformed, which closes only this connection.
-        for sid in cluster.processes:
-            for target in ("/v1/session/list", "/v1/session/node/m", "/v1/kv/?recurse", "/v1/kv/?keys&separator=/"):
-                status, body = get(cluster, sid, target)
-                assert status in (200, 404) or b"locked by transaction" in body, (target, body)
     assert_healthy(cluster)

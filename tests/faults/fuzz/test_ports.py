@@ -28,6 +28,7 @@ from tests.faults.fuzz.recording import TIMEOUT
 from tests.faults.fuzz.targets import targets_of
 from tests.faults.fuzz.waves import Target, Waves
 from tests.support import soaking
+from tests.support.clusters import store_client
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body
 
@@ -35,7 +36,7 @@ from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.server.admin import SOCKET
 from quorate.runtime.net import unix_socket
 from quorate.sentinel.protocol.resp import command as resp
-from quorate.testing import Cluster, Kv, ZooKeeper
+from quorate.testing import Cluster, ZooKeeper
 from quorate.zookeeper.protocol.constants import Op
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
@@ -57,8 +58,7 @@ def extra_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtraNodes
 def cluster() -> Iterator[Cluster]:
     # The fuzzer must reach every feature, and its connections must not exclude those of the checks.
     settings = {"maxClientCnxns": "0", "4lw.commands.whitelist": "*", "extendedTypesEnabled": "true"}
-    kv = Kv(3, config={"consul.http_max_conns_per_client": 0})
-    with Cluster(zookeeper=ZooKeeper(3, config=settings), kv=kv, sentinel=3, kafka=3) as found:
+    with Cluster(zookeeper=ZooKeeper(3, config=settings), kv=3, sentinel=3, kafka=3) as found:
         admin = KafkaAdminClient(bootstrap_servers=found.kafka.hosts)
         admin.create_topics([NewTopic(TOPIC, 1, 3)])
         admin.close()
@@ -110,11 +110,8 @@ class Processes:
             assert client.call(Op.CREATE, create_body("/judged"))[-1].err == 0
             assert client.call(Op.DELETE, path_version_body("/judged", -1))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
-        for member in self.cluster.kv.members:
-            connection = http.client.HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT)
-            connection.request("PUT", "/v1/kv/z/judged", member.name)
-            assert connection.getresponse().read() == b"true"
-            connection.close()
+        with store_client(self.cluster.kv) as store:
+            store.put("z/judged", b"")
         for member in self.cluster.sentinel.members:
             with redis.Redis(port=member.ports["client"], socket_timeout=TIMEOUT) as client_:
                 assert client_.sentinel_get_master_addr_by_name("mymaster")
@@ -254,7 +251,8 @@ def test_secrets_appear_in_no_process_list_log_or_page(extra_nodes: ExtraNodes, 
     pages = [
         *[(service, "metrics", "/metrics") for service in ("zookeeper", "sentinel", "txn")],
         *[("zookeeper", "admin_tls", f"/commands/{name}") for name in commands],
-        *[("kv", "http_tls", path) for path in ("/", "/metrics", "/v1/agent/self", "/quorate/v1/status")],
+        *[("kv", "http_tls", path) for path in ("/metrics", "/quorate/v1/status")],
+        *[("consul", "http_tls", path) for path in ("/ui/", "/v1/agent/self", "/v1/agent/metrics")],
     ]
     for page in pages:
         status, shown[str(page)] = extra_nodes.http(*page)

@@ -1,6 +1,5 @@
 """What clients of the store observe while a transaction is prepared, and who may act as a coordinator."""
 
-import http.client
 import json
 import socket
 import threading
@@ -12,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.intents import Steps
-from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster
+from tests.support.kv_cluster import KEY, KvCluster
 
 from quorate.cli.main import main
 from quorate.errors import UsageError
@@ -26,6 +25,7 @@ from quorate.kv.client import (
     version_is,
 )
 from quorate.kv.client.credentials import proof_from
+from quorate.kv.client.records import delete_prefix
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands, coordinator_auth, wire
 
@@ -106,20 +106,7 @@ def test_decision_keys_are_hidden_from_clients(kv: Client, cluster: KvCluster) -
     kv.put("quorate/txo", b"behind")
     assert [item.key for item in kv.list("quorate")] == ["quorate", "quorate/txo"]
     assert kv.list("quorate/txn/") == kv.list(key) == []
-    # In the Consul API, a decision key is not found, and prefix operations skip it.
-    web = http.client.HTTPConnection(cluster.http(1), timeout=TIMEOUT_S)
-
-    def send(method: str, path: str, body: str = "") -> tuple[int, bytes]:
-        web.request(method, path, body)
-        response = web.getresponse()
-        return response.status, response.read()
-
-    assert send("GET", f"/v1/kv/{key}")[0] == 404
-    assert send("PUT", f"/v1/kv/{key}", "mine")[0] == 403
-    assert send("DELETE", f"/v1/kv/{key}")[0] == 403
-    assert send("GET", "/v1/kv/quorate?keys") == (200, b'["quorate","quorate/txo"]')
-    assert send("DELETE", "/v1/kv/quorate?recurse") == (200, b"true")
-    web.close()
+    kv.commit([], [delete_prefix("quorate")])
     assert kv.list("quorate") == []
     assert kv.coordinator.decisions(kv.get, key) is not None
 
@@ -245,48 +232,6 @@ def test_server_named_key_file_must_be_a_private_key_file(tmp_path: Path) -> Non
     assert found == [coordinator_auth.proof(KEY.encode(), b"challenge"), b"", b"", b""]
     with pytest.raises(UsageError, match="users other than its owner may read"):
         Client("127.0.0.1:1", key=open_)
-
-
-# ---- Consul API
-
-
-def send(cluster: KvCluster, sid: int, method: str, path: str, body: bytes = b"") -> tuple[int, str]:
-    request = urllib.request.Request(f"http://{cluster.http(sid)}{path}", data=body or None, method=method)
-    try:
-        with urllib.request.urlopen(request, timeout=30) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
-
-
-def test_consul_writes_wait_briefly_and_name_the_locker(kv: Client, cluster: KvCluster) -> None:
-    steps = Steps(kv)
-    steps.prepare(*KEYS)
-    message = (500, f"keys are locked by transaction {steps.gtid.text}, which is not finished yet")
-    operations = json.dumps([{"KV": {"Verb": "get", "Key": "n"}}]).encode()
-    assert send(cluster, 1, "PUT", "/v1/kv/n", b"mine") == message
-    assert send(cluster, 2, "PUT", "/v1/txn", operations) == message
-    assert send(cluster, 3, "PUT", "/v1/kv/na", b"mine") == (200, "true")
-    steps.finish()
-    assert json.loads(send(cluster, 2, "PUT", "/v1/txn", operations)[1])["Results"][0]["KV"]["Value"] == "bmV3"
-    assert send(cluster, 1, "PUT", "/v1/kv/a", b"mine") == (200, "true")
-    assert send(cluster, 3, "DELETE", "/v1/kv/z") == (200, "true")
-    assert values(kv) == [b"mine", b"new", None]
-
-
-def test_consul_blocking_query_returns_at_finish(kv: Client, cluster: KvCluster) -> None:
-    item = kv.get("n")
-    assert item is not None
-    steps = Steps(kv)
-    steps.prepare(*KEYS)
-    responses: list[tuple[int, str]] = []
-    path = f"/v1/kv/n?raw&index={item.modified}&wait=60s"
-    waiting = threading.Thread(target=lambda: responses.append(send(cluster, 2, "GET", path)))
-    waiting.start()
-    steps.finish()
-    assert values(kv) == [b"new"] * 3
-    waiting.join()
-    assert responses == [(200, "new")]
 
 
 def test_metrics_count_intents(kv: Client, cluster: KvCluster) -> None:

@@ -1,4 +1,4 @@
-"""The long-life workload of the key-value store: three members, Quorate's client and py-consul."""
+"""The long-life workload of the key-value store: three members and Quorate's client."""
 
 import subprocess
 import sys
@@ -6,7 +6,6 @@ import time
 import urllib.request
 from collections import Counter
 
-import consul
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.faults.longlife.harness import TIMEOUT, Server, Workload
@@ -20,14 +19,10 @@ snapshot_mib = 1
 journal_segment_mib = 1
 election_timeout_ms = 3000
 heartbeat_ms = 200
-consul.session_ttl_min = "1s"
 """
 _KEYS = 20
 _LARGE = 64 << 10
 _LEASE_SECONDS = 3
-_SESSION_SECONDS = 2
-"""The session TTL. Consul expires a session after twice its TTL."""
-_LOCK_DELAY_SECONDS = 1
 _CRASHING_CLIENT = f"""
 import os, sys
 from quorate.kv.client.sync import Client
@@ -71,7 +66,7 @@ def metrics_of(cluster: KvCluster) -> Counter[str]:
 class Store(Workload):
     JOBS = (
         *("snapshot", "snapshot removal", "journal roll", "journal trimming", "history compaction"),
-        *("lease expiry", "Consul session expiry", "lock delay expiry", "watch"),
+        *("lease expiry", "watch"),
     )
     SLOW_JOBS = ("client session expiry",)
 
@@ -79,12 +74,10 @@ class Store(Workload):
         self.cluster = self.stack.enter_context(KvCluster(self.folder, settings=SETTINGS, started=False))
         start_all(self.cluster)
         self.client = self.stack.enter_context(self.cluster.client(TIMEOUT))
-        self.agents = [consul.Consul("127.0.0.1", ports[2]) for ports in self.cluster.ports.values()]
         self.model: dict[str, bytes] = {}
         self.before = metrics_of(self.cluster)
         self.lease = self.client.lease(30)
         self.client.put("held", b"", lease=self.lease)
-        self.session = self.agents[0].session.create(ttl=30, lock_delay=0)
         self.client.put("data/watched", b"")
         self.events = self.client.watch("data/watched", after=self.client.list("data/watched")[0].modified)
         self.stack.callback(self.events.close)  # type: ignore[attr-defined]  # a generator
@@ -93,15 +86,10 @@ class Store(Workload):
         return servers_of(self.cluster)
 
     def round(self, number: int) -> None:
-        agent = self.agents[number % 3]
-        self._write(number, agent)
-        self._abandon(number, agent)
+        self._write(number)
+        self._abandon(number)
         present = {item.key for item in self.client.list("brief/")}
         self.observe_expiry("lease expiry", present)
-        self.observe_expiry("Consul session expiry", present)
-        assert agent.session.renew(self.session)
-        delayed = [key for key in self.pending("lock delay expiry") if key in present or not self._lock(agent, key)]
-        self.observe_expiry("lock delay expiry", delayed)
         assert self.client.get("held") is not None, "a lease with heartbeats has expired"
         data = self.folder / "kv" / "1" / "data"
         self.observe_files("snapshot", "snapshot removal", data, "snapshots/snapshot-*")
@@ -111,14 +99,14 @@ class Store(Workload):
         if number % 20 == 0:
             self.verify()
 
-    def _write(self, number: int, agent: consul.Consul) -> None:
+    def _write(self, number: int) -> None:
         value = b"%d " % number
         for prefix in ("data", "more"):
             large = f"{prefix}/large-{number % 4}"
             self.model[large] = value.ljust(_LARGE, b".")
             self.client.put(large, self.model[large])
             self.model[f"{prefix}/{number}"] = value
-            assert agent.kv.put(f"{prefix}/{number}", value, cas=0)
+            self.client.put(f"{prefix}/{number}", value)
             if self.model.pop(old := f"{prefix}/{number - _KEYS}", None):
                 assert self.client.delete(old, version=1)
         self.model["data/watched"] = value
@@ -127,19 +115,9 @@ class Store(Workload):
         assert event.item is not None
         assert event.item.value == value
         self.jobs["watch"] += 1
-        # Run a blocking query that times out.
-        key = f"never/{number}"
-        assert agent.kv.get(key, index=agent.kv.get(key)[0], wait="10ms")[1] is None
 
-    def _abandon(self, number: int, agent: consul.Consul) -> None:
+    def _abandon(self, number: int) -> None:
         began = time.monotonic()
-        key = f"brief/lock-{number}"
-        body = {"TTL": f"{_SESSION_SECONDS}s", "LockDelay": f"{_LOCK_DELAY_SECONDS}s", "Behavior": "delete"}
-        # py-consul rejects a TTL below 10 s.
-        session = agent.http.session.put(f"{agent.http.base_uri}/v1/session/create", json=body).json()["ID"]
-        assert agent.kv.put(key, b"", acquire=session)
-        self.expect_expiry("Consul session expiry", key, began + 2 * _SESSION_SECONDS)
-        self.expect_expiry("lock delay expiry", key, began + 2 * _SESSION_SECONDS + _LOCK_DELAY_SECONDS)
         if number % 20 == 0:
             keys = [f"brief/lease-{number}-{index}" for index in range(3)]
             subprocess.run(
@@ -147,10 +125,6 @@ class Store(Workload):
             )
             for key in keys:
                 self.expect_expiry("lease expiry", key, began + _LEASE_SECONDS)
-
-    def _lock(self, agent: consul.Consul, key: object) -> bool:
-        """Return whether the key can be locked, and delete it again."""
-        return bool(agent.kv.put(key, b"", acquire=self.session) and agent.kv.delete(key))
 
     def _observe_metrics(self) -> None:
         before, now = self.before, metrics_of(self.cluster)
@@ -164,9 +138,6 @@ class Store(Workload):
         assert {
             item.key: item.value for prefix in ("data/", "more/") for item in self.client.list(prefix)
         } == self.model
-        for agent in self.agents:
-            items = [item for prefix in ("data/", "more/") for item in agent.kv.get(prefix, recurse=True)[1]]
-            assert {item["Key"]: item["Value"] for item in items} == self.model
         if self.jobs["history compaction"] > 2:
             with pytest.raises(CompactedError):
                 self.client.get("held", revision=1)

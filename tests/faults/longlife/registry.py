@@ -19,7 +19,6 @@ _STEADY_SECONDS = 120
 _DEREGISTER_SECONDS = 60
 """Consul's minimum."""
 _SERVICES = 10
-_SETTINGS = "snapshot_mib = 1\njournal_segment_mib = 1"
 
 
 class _Target(ThreadingHTTPServer):
@@ -47,7 +46,7 @@ class Registry(Workload):
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
-        self.cluster = RegistryNodes(self.folder, 3, settings=_SETTINGS, ensemble=self.ensemble.addresses)
+        self.cluster = RegistryNodes(self.folder, 3, settings={"zookeeper": {"ensemble": self.ensemble.addresses}})
         self.nodes = self.stack.enter_context(self.cluster).nodes
         self.agents = [consul.Consul("127.0.0.1", int(node.address.rpartition(":")[2])) for node in self.nodes]
         self.urls = [f"http://{node.address}/eureka" for node in self.nodes]
@@ -89,7 +88,7 @@ class Registry(Workload):
 
     def round(self, number: int) -> None:
         agent, url = self.agents[number % 3], self.urls[number % 3]
-        assert agent.agent.check.ttl_pass("service:steady")
+        assert self.agents[0].agent.check.ttl_pass("service:steady")
         self.loop.run(eureka.send_heartbeat(url, "STEADY-EUREKA", "steady-eureka", 1))
         self._register(number, agent, url)
         self._observe(self.agents[(number + 1) % 3])
@@ -141,7 +140,8 @@ class Registry(Workload):
         gone = self.observe_expiry("Eureka lease expiry", services)
         done = [name for name in self.model if name.startswith("tcp-") and name in passing][:-_SERVICES]
         for name in [*self.observe_expiry("TTL check expiry", passing), *done]:
-            assert agent.agent.service.deregister(name)
+            owner = self.agents[int(str(name).rpartition("-")[2]) % 3]
+            assert owner.agent.service.deregister(name)
             self.model.pop(str(name), None)
             gone.append(name)
         for name in gone:

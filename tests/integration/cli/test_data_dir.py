@@ -6,7 +6,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -18,7 +17,7 @@ from quorate.node.store import config as node_config
 from quorate.sentinel.config import file as sentinel_conf
 from quorate.zookeeper.config import environment
 
-OFFSETS = (0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 100, 110)
+OFFSETS = (0, 10, 20, 30, 40, 45, 50, 55, 60, 65, 70, 80, 90, 100, 110)
 """The offsets of the first members' ports from --port-base."""
 
 
@@ -51,7 +50,7 @@ def open_error(path: Path) -> str:
 def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
     path = tmp_path / "new" / "dätä 1"
     ports = written(path, 5)
-    assert len(set(all_of(ports))) == 60
+    assert len(set(all_of(ports))) == 75
     for number in range(1, 6):
         config = environment.load(str(path / "zookeeper" / str(number) / "zoo.cfg"))
         assert config.warnings == []
@@ -174,10 +173,10 @@ def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
         "",
         "{",
         "[]",
-        '{"layout": 3}',
-        '{"layout": 3, "ports": {"kv": [{"client": 1}]}}',
+        '{"layout": 4}',
+        '{"layout": 4, "ports": {"kv": [{"client": 1}]}}',
         *[
-            json.dumps({"layout": 3, "started": [], "used": [], "ports": ports})
+            json.dumps({"layout": 4, "started": [], "used": [], "ports": ports})
             for ports in (5, {}, {"kv": 5}, {"kv": [{"client": "a"}]})
         ],
     ],
@@ -196,14 +195,6 @@ def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
     closed(folder)
     assert [name for name, members in recorded_ports(str(tmp_path)).items() if members] == ["zookeeper"]
     assert written(tmp_path) == folder.ports, "torphan ports are kept"
-
-
-def test_the_page_lists_only_services_that_were_started(tmp_path: Path) -> None:
-    folder = opened(tmp_path)
-    folder.choose_ports(1, None)
-    folder.write(["zookeeper", "kv"])
-    closed(folder)
-    assert list(tomllib.loads((tmp_path / "kv/1/node.toml").read_text())["page"]) == ["zookeeper", "kv"]
 
 
 def test_kv_configuration_is_valid(tmp_path: Path) -> None:
@@ -245,11 +236,11 @@ def test_sentinel_state_selects_master_after_port_change(tmp_path: Path) -> None
     )
 
 
-@pytest.mark.parametrize("layout", [1, 2, 4])
+@pytest.mark.parametrize("layout", [1, 2, 5])
 def test_another_layout_is_refused_and_left_unchanged(tmp_path: Path, layout: int) -> None:
     marker, text = tmp_path / MARKER, json.dumps({"layout": layout, "zookeeper": [{"client": 2181}]})
     marker.write_text(text)
-    assert open_error(tmp_path) == f"{marker} has layout {layout}, expected 3; name another folder with --data-dir"
+    assert open_error(tmp_path) == f"{marker} has layout {layout}, expected 4; name another folder with --data-dir"
     assert {file: file.read_text() for file in tmp_path.iterdir()} == {marker: text}
 
 

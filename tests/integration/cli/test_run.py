@@ -120,7 +120,7 @@ def test_a_rule_that_never_fired_fails_a_command_that_succeeds(start: Start, end
 
 def test_variables_follow_the_bind_address(start: Start) -> None:
     script = "env | grep -E '_(HOSTS|ADDR|DEFAULTZONE)='; echo; cat"
-    run = start("--services", "registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2", "sh", "-c", script)
+    run = start("--services", "kv,registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2", "sh", "-c", script)
     found = dict(line.partition("=")[::2] for line in iter(run.line, ""))
     hosts = [f"{name}_HOSTS" for name in ("ZOOKEEPER", "KV", "CONSUL", "REDIS", "REDIS_SENTINEL")]
     for name in (*hosts, "CONSUL_HTTP_ADDR", "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"):

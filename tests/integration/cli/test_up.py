@@ -69,17 +69,17 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
         assert [len(addresses) for addresses in services.values()] == [3] * 7
         with Client(services["kv"], timeout=TIMEOUT_S) as kv:
             assert kv.put("kept", b"across restarts") == 1
-        assert len(first.members()) == 15
+        assert len(first.members()) == 18
         assert first.end(signal.SIGINT)[0] == 0
-        second = Up("--data-dir", folder, "--services", "kv", lines=2)
-        assert second.services() == {"kv": services["kv"], "consul": services["consul"]}
+        second = Up("--data-dir", folder, "--services", "kv,consul", lines=3)
+        assert second.services() == {name: services[name] for name in ("kv", "consul", "eureka")}
         with Client(services["kv"][0], timeout=TIMEOUT_S) as kv:
             item = kv.get("kept")
             assert item is not None
             assert (item.value, item.version) == (b"across restarts", 1)
         for address in services["consul"]:
-            with urllib.request.urlopen(f"http://{address}/quorate/v1/status") as response:
-                assert len(json.load(response)["members"]) == 3
+            with urllib.request.urlopen(f"http://{address}/v1/status/peers") as response:
+                assert len(json.load(response)) == 3
         assert second.end()[0] == 0
     finally:
         for one in (first, locals().get("second")):

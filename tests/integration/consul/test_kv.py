@@ -14,31 +14,33 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.support.clusters import http_addresses, running_cluster, steady_kv_spec
+from tests.support.clusters import http_addresses, running_cluster, steady_registry_spec
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import wait_until
 
-from quorate.testing import KvService
+from quorate.testing import RegistryService
 
 Consuls = list[consul.Consul]
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=steady_kv_spec({"consul.http_max_conns_per_client": 0})) as running:
-        yield running.kv
+def cluster() -> Iterator[RegistryService]:
+    with running_cluster(**steady_registry_spec({"limits.http_max_conns_per_client": 0})) as running:
+        yield running.registry
 
 
 @pytest.fixture
-def members(cluster: KvService) -> Consuls:
+def members(cluster: RegistryService) -> Consuls:
     found = [consul.Consul(port=member.ports["http"]) for member in cluster]
     found[0].kv.delete("", recurse=True)
     return found
 
 
-def send_request(cluster: KvService, method: str, path: str, body: bytes = b"") -> tuple[int, str, dict[str, str]]:
+def send_request(
+    cluster: RegistryService, method: str, path: str, body: bytes = b""
+) -> tuple[int, str, dict[str, str]]:
     request = urllib.request.Request(f"http://{http_addresses(cluster)[0]}{path}", data=body or None, method=method)
     try:
         with urllib.request.urlopen(request) as response:
@@ -138,7 +140,7 @@ def test_blocking_query_waits_for_a_change(members: Consuls) -> None:
     assert two.kv.get("missing", index=index, wait="30s")[1]["Value"] == b"there"
 
 
-def test_many_concurrent_blocking_queries(cluster: KvService, members: Consuls) -> None:
+def test_many_concurrent_blocking_queries(cluster: RegistryService, members: Consuls) -> None:
     """Each query has its own connection. A few machines that run consul-template open hundreds."""
     index, _ = members[0].kv.get("many")
     waiting = [http.client.HTTPConnection(http_addresses(cluster)[0], timeout=60) for _ in range(300)]
@@ -200,20 +202,20 @@ def test_transactions(members: Consuls) -> None:
         ),
     ],
 )
-def test_errors_match_consul(cluster: KvService, method: str, path: str, status: int, text: str) -> None:
+def test_errors_match_consul(cluster: RegistryService, method: str, path: str, status: int, text: str) -> None:
     found, body, _ = send_request(cluster, method, path, b"x" if method == "PUT" else b"")
     assert (found, body) == (status, text)
 
 
-def test_status_and_agent_endpoints(cluster: KvService, members: Consuls) -> None:
+def test_status_and_agent_endpoints(cluster: RegistryService, members: Consuls) -> None:
     peers = members[0].status.peers()
-    assert peers == sorted(f"127.0.0.1:{member.ports['peer']}" for member in cluster)
+    assert sorted(peers) == sorted(f"127.0.0.1:{member.ports['server']}" for member in cluster)
     assert members[1].status.leader() in peers
     config = members[2].agent.self()["Config"]
     assert (config["Datacenter"], config["NodeName"], config["Server"]) == ("dc1", "node-3", True)
 
 
-def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: KvService) -> None:
+def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: RegistryService) -> None:
     status, body, headers = send_request(cluster, "GET", "/v1/kv/missing")
     assert (status, body) == (404, "")
     assert int(headers["X-Consul-Index"]) >= 1
@@ -226,7 +228,7 @@ def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: 
 
 
 @pytest.mark.compat
-def test_go_client(cluster: KvService) -> None:
+def test_go_client(cluster: RegistryService) -> None:
     """Run Consul's Go client library against all members.
 
     The program covers keys, transactions, blocking queries, locks, semaphores, ephemeral keys, and the requests of the
@@ -285,7 +287,7 @@ def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path
 
 
 @pytest.mark.compat
-def test_consul_cli(cluster: KvService, members: Consuls, tmp_path: Path) -> None:
+def test_consul_cli(cluster: RegistryService, members: Consuls, tmp_path: Path) -> None:
     if reason := why_no_consul():
         pytest.skip(reason)
 

@@ -39,7 +39,7 @@ def test_destructive_calls_are_found_by_their_imports(tmp_path: Path) -> None:
 def test_options_are_found_in_the_documentation() -> None:
     found = options.documented()
     assert {"server.N", "ssl.clientAuth", "ssl.quorum.protocol"} <= found["zoo.cfg"]
-    assert {"kv.members.peer", "registry.eureka.self_preservation", "acl.tokens.NAME.rules"} <= found["node.toml"]
+    assert {"kv.members.peer", "tls.authority"} <= found["node.toml"]
     assert {"include", "tls-port", "sentinel monitor", "sentinel auth-pass"} <= found["sentinel.conf"]
     assert "retention.ms" in found["topic"]
     assert "remote.storage.enable" not in found["topic"]

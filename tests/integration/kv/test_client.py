@@ -8,8 +8,6 @@ import sys
 import threading
 import urllib.request
 from collections.abc import Iterator
-from contextlib import closing
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -573,23 +571,6 @@ def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
         # The error is not logged on every connection attempt.
         assert cluster.log(3).count("does not have this member's cluster key") <= 2
         assert KEY not in cluster.log(1) + cluster.log(3)
-
-
-def test_follower_forwards_writes_again_after_key_is_fixed(tmp_path: Path) -> None:
-    with KvCluster(tmp_path, 3) as cluster:
-        follower = cluster.steady() % 3 + 1
-
-        def written() -> bool:
-            with closing(HTTPConnection(cluster.http(follower), timeout=TIMEOUT_S)) as connection:
-                connection.request("PUT", "/v1/kv/k", b"1")
-                return connection.getresponse().status == 200
-
-        key = tmp_path / f"{follower}.key"
-        key.write_text(f"{'fedcba9876543210' * 4}\n{KEY}\n")
-        # This write is rejected, unless the follower has become the leader in the meantime.
-        written()
-        key.write_text(KEY)
-        wait_until(written, TIMEOUT_S, "the follower's writes are accepted")
 
 
 def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:

@@ -1,6 +1,5 @@
-"""The store with TLS on all ports: Python clients, the Consul API, the CLI, peers and certificate reloading."""
+"""The store with TLS on all ports: Python clients, the status, the CLI, peers and certificate reloading."""
 
-import http.client
 import socket
 import ssl
 import subprocess
@@ -56,16 +55,6 @@ def test_clients_can_use_every_member(secured: TlsCluster) -> None:
             assert (item.value, item.version) == (b"100", version)
 
 
-def test_consul_api_uses_https(secured: TlsCluster) -> None:
-    host, _, port = secured.cluster.http(2).partition(":")
-    connection = http.client.HTTPSConnection(host, int(port), context=secured.context, timeout=TIMEOUT_S)
-    connection.request("PUT", "/v1/kv/over/https", b"x" * 300_000)
-    assert connection.getresponse().read() == b"true"
-    connection.request("GET", "/v1/kv/over/https?raw")
-    assert connection.getresponse().read() == b"x" * 300_000
-    connection.close()
-
-
 def test_cli_uses_tls(secured: TlsCluster) -> None:
     certificate, key = secured.client_files
     options = ["--cacert", str(secured.folder / "ca.pem"), "--cert", certificate, "--cert-key", key]
@@ -75,8 +64,6 @@ def test_cli_uses_tls(secured: TlsCluster) -> None:
 
     done = quorate("kv", "set", "--address", secured.cluster.addresses[0], *options, "cli", "yes")
     assert (done.returncode, done.stderr) == (0, "")
-    done = quorate("lock", "--address", secured.cluster.http(1), *options, "cli", "echo", "held")
-    assert (done.stdout, done.stderr, done.returncode) == ("held\n", "", 0)
     for address in (secured.cluster.addresses[0], secured.cluster.http(1)):
         done = quorate("status", address, "--wait", "30", *options)
         assert (done.returncode, done.stderr) == (0, "")
@@ -97,7 +84,7 @@ def http_response(port: int, context: ssl.SSLContext | None) -> bytes:
     try:
         with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain:
             stream = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
-            stream.sendall(b"GET /v1/kv/account HTTP/1.0\r\n\r\n")
+            stream.sendall(b"GET /quorate/v1/status HTTP/1.0\r\n\r\n")
             # A TLS alert does not count as a response.
             return b"" if context is None and stream.recv(1000)[:1] in (b"\x15", b"") else stream.recv(1000)
     except OSError:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import redis
 from tests.support import planted
+from tests.support.console import console_of
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 from tests.support.up import Up
@@ -29,8 +30,13 @@ pytestmark = pytest.mark.patches
 
 
 class Platform:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, console: str) -> None:
         self.folder = str(folder)
+        self.console = console
+
+    def page(self) -> str:
+        with urllib.request.urlopen(self.console, timeout=60) as response:
+            return str(response.read().decode())
 
     def port(self, service: str, name: str = "client") -> int:
         return recorded_ports(self.folder)[service][0][name]
@@ -40,7 +46,8 @@ class Platform:
             return str(response.read().decode())
 
     def shows(self, service: str, errors: int, metrics_port: str = "") -> None:
-        address, role = f"{HOST}:{self.port(service)}", f"(failing: {errors} recent internal errors)"
+        port = self.port(service, "http" if service == "consul" else "client")
+        address, role = f"{HOST}:{port}", f"(failing: {errors} recent internal errors)"
         command = [sys.executable, "-m", "quorate", "status", "--timeout", "60", "--data-dir", self.folder]
         status = subprocess.run(command, capture_output=True, text=True)
         assert status.returncode == 1
@@ -48,7 +55,7 @@ class Platform:
 
         def on_page() -> bool:
             row = rf'>{address}</span></td>\s*<td><span class="badge bad">\w+ {re.escape(role)}<'
-            return re.search(row, self.get("kv", "http", "/ui/")) is not None
+            return re.search(row, self.page()) is not None
 
         wait_until(on_page, 60, "the page shows the errors")
         if metrics_port:
@@ -62,10 +69,10 @@ def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Platform]:
     shutil.copy(planted.__file__, folder / "sitecustomize.py")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
-        up = Up("--data-dir", str(folder / "data"), "--nodes", "1", lines=7)
+        up = Up("--data-dir", str(folder / "data"), "--nodes", "1", "--console-port", "0", lines=7)
     try:
         up.services()
-        yield Platform(folder / "data")
+        yield Platform(folder / "data", console_of(up))
     finally:
         up.end()
 
@@ -99,17 +106,22 @@ def test_sentinel(platform: Platform) -> None:
     platform.shows("sentinel", 3)
 
 
-def test_store_and_http(platform: Platform) -> None:
-    for name in ("bug", "lost"):
+def test_consul(platform: Platform) -> None:
+    for name in ("bug", "lost", "bug"):
         with pytest.raises(urllib.error.HTTPError, match="500") as failed:
-            platform.get("kv", "http", f"/v1/kv/{name}")
+            platform.get("consul", "http", f"/v1/kv/{name}")
         failed.value.close()
+    platform.shows("consul", 3)
+
+
+def test_store(platform: Platform) -> None:
     with socket.create_connection((HOST, platform.port("kv")), 60) as store, store.makefile("rb") as stream:
         head = wire.GET_HEAD.pack(0, 0)
         put = commands.pack_command(
             commands.COMMIT, commands.commit_body([], [commands.Write(commands.PUT, b"bug", b"")])
         )
         for op, body, expected in (
+            (wire.GET, head + b"bug", wire.REFUSED),
             (wire.GET, head + b"bug", wire.REFUSED),
             (wire.WRITE, wire.U32.pack(0) + put, wire.UNKNOWN),
             (wire.GET, head + b"other", wire.DONE),
@@ -118,4 +130,4 @@ def test_store_and_http(platform: Platform) -> None:
             size, _, status = wire.HEAD.unpack(stream.read(wire.HEAD.size))
             stream.read(size - 5)
             assert status == expected
-    platform.shows("kv", 4, "http")
+    platform.shows("kv", 3, "http")

@@ -58,19 +58,6 @@ peer = "0.0.0.0:{a}"
 client = "0.0.0.0:{b}"
 http = "0.0.0.0:{c}"
 """
-REGISTRY = """\
-[node]
-id = 1
-data_dir = "data"
-[kv]
-[[kv.members]]
-id = 1
-peer = "127.0.0.1:{c}"
-client = "127.0.0.1:{d}"
-http = "0.0.0.0:{a}"
-[registry]
-dns = "0.0.0.0:{b}"
-"""
 KAFKA = """\
 process.roles=broker,controller
 node.id=1
@@ -95,7 +82,6 @@ key = "{folder}/node.key"
 authority = "{folder}/authority.pem"
 client_certificates = "required"
 [node]"""
-TOKENS = '[acl]\ndefault_policy = "deny"\n[acl.tokens]\ninitial_management = "secret"\n[node]'
 SERVERS = {
     "zookeeper": Server(
         "zookeeper",
@@ -109,10 +95,9 @@ SERVERS = {
     "store": Server(
         "serve",
         STORE,
-        {"a": "kv.cluster_key", "b": 'client_certificates = "required"', "c": "a table [acl]"},
+        {"a": "kv.cluster_key", "b": 'client_certificates = "required"'},
         {"[node]": TLS},
     ),
-    "registry": Server("serve", REGISTRY, {"a": "a table [acl]", "b": "a table [acl]"}, {"[node]": TOKENS}),
     "sentinel": Server("sentinel", "port {a}\n", {"a": "requirepass"}, {"port": "requirepass secret\nport"}),
     "kafka": Server(
         "kafka", KAFKA, {"a": "PLAINTEXT:SASL_SSL", "b": "CONTROLLER:SASL_SSL"}, {"process.roles": KAFKA_LOGINS}

@@ -1,30 +1,26 @@
-"""The settings of node.toml take effect in real processes."""
+"""The settings of node.toml and of Consul's servers take effect in real processes."""
 
 import json
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
-from tests.support.clusters import http_addresses, running_cluster, steady_leader
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.clusters import running_cluster, steady_leader
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes
-from tests.support.sockets import TIMEOUT_S, listeners
+from tests.support.sockets import TIMEOUT_S
 
-from quorate.testing import Kv, KvService
+from quorate.kv.client.errors import KvError
+from quorate.kv.client.sync import Client
+from quorate.testing import Cluster, Kv, KvService, Registry
 
 SETTINGS: dict[str, str | int] = {
     "heartbeat_ms": 20,
     "election_timeout_ms": 2000,
     "lease_ms": 2000,
     "clock_error_ppm": 100000,
-    "consul.session_ttl_min": "2s",
-    "consul.kv_max_value_size": 100,
-    "consul.txn_max_req_len": 300,
 }
 
 
@@ -32,6 +28,14 @@ SETTINGS: dict[str, str | int] = {
 def store() -> Iterator[KvService]:
     with running_cluster(kv=Kv(3, config=SETTINGS)) as running:
         yield running.kv
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    settings: dict[str, str | int] = {"limits.kv_max_value_size": 100, "limits.txn_max_req_len": 300}
+    settings |= {"session_ttl_min": "2s", "zookeeper.curator_path": "/discovery", "zookeeper.spring": True}
+    with running_cluster(registry=Registry(config=settings)) as running:
+        yield running
 
 
 def status(address: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT_S) -> int:
@@ -46,8 +50,8 @@ def status(address: str, path: str, body: bytes | None = None, timeout: float = 
         return 0
 
 
-def test_consul_api_limits(store: KvService) -> None:
-    address = http_addresses(store)[0]
+def test_consul_api_limits(cluster: Cluster) -> None:
+    address = cluster.registry.consul
     assert [status(address, "kv/key", bytes(size)) for size in (100, 101)] == [200, 413]
     reads = [json.dumps([{"KV": {"Verb": "get", "Key": "key"}}] * count).encode() for count in (1, 20)]
     assert [status(address, "txn", body) for body in reads] == [200, 413]
@@ -57,32 +61,28 @@ def test_consul_api_limits(store: KvService) -> None:
 def test_leader_with_lease_reads_without_quorum(store: KvService) -> None:
     def reads_alone() -> bool:
         leader = steady_leader(store)
-        address = http_addresses(store)[leader - 1]
         followers = [member for member in store if member != store[leader]]
-        assert status(address, "kv/leased", b"value") == 200
-        for member in followers:
-            member.pause()
-        try:
-            return status(address, "kv/leased?consistent", timeout=2) == 200
-        finally:
+        with Client(store[leader].address, timeout=TIMEOUT_S) as client:
+            client.put("leased", b"value")
             for member in followers:
-                member.resume()
+                member.pause()
+            try:
+                return client.get("leased", timeout=2) is not None
+            except KvError:
+                return False
+            finally:
+                for member in followers:
+                    member.resume()
 
     wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
 
 
 @pytest.mark.slow
-def test_registry_listen_address_and_spring_payload(tmp_path: Path) -> None:
-    with Ensemble([OURS], tmp_path) as ensemble, ExitStack() as stack:
-        nodes = RegistryNodes(tmp_path, ensemble=ensemble.addresses, extra='curator = "/discovery"\nspring = true\n')
-        (node,) = nodes.nodes
-        port = int(node.address.rpartition(":")[2])
-        with node.file.open("a") as file:
-            file.write(f'[kv.listen]\nhttp = "0.0.0.0:{port}"\n')
-        stack.enter_context(nodes)
-        assert list(listeners(port)) == ["*"]
-        node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Meta": {"zone": "a"}})
-        client = stack.enter_context(closing(KazooClient(ensemble.addresses)))
+def test_curator_path_and_spring_payload(cluster: Cluster) -> None:
+    body = json.dumps({"Name": "web", "Port": 80, "Meta": {"zone": "a"}}).encode()
+    assert status(cluster.registry.consul, "agent/service/register", body) == 200
+    with ExitStack() as stack:
+        client = stack.enter_context(closing(KazooClient(cluster.zookeeper.hosts)))
         client.start(TIMEOUT_S)
         stack.callback(client.stop)
         path = "/discovery/web"

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FunctionType, MethodType
 
 import dns.message
-from tests.support.consul_api import WEB, ConsulApi
+from tests.support.consul_api import ConsulApi
 from tests.support.registry import Member, run_members
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.zookeeper.persistence.data_dir import Session, apply, create
@@ -55,9 +55,6 @@ def test_registrations() -> None:
         entry = {"Node": "outside", "Address": "10.0.0.9", "Service": {"Service": "db"}}
         with no_cycles():
             for member in map(ConsulApi, members):
-                await member.request("10.0.0.5", "PUT", "agent/service/register", WEB)
-                await member.request("10.0.0.5", "PUT", "agent/check/pass/service:web")
-                await member.request("10.0.0.5", "GET", "agent/service/web")
                 await member.request("10.0.0.5", "PUT", "catalog/register", entry)
                 await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
 

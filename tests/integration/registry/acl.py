@@ -1,20 +1,22 @@
-"""The ACL settings that the token tests share, and an HTTP request that carries a token."""
+"""The tokens that the token tests share, and an HTTP request that carries a token."""
 
 import http.client
 import json
 
-ACL = """[acl.tokens]
-initial_management = "secret"
-[acl.tokens.reader]
-secret = "look"
-rules = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
-[acl.tokens.web]
-secret = "other"
-rules = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
-"""
+from tests.support.registry_nodes import create_token
+
+ROOT = "secret"
+READER, WEB = (f"00000000-0000-0000-0000-00000000000{digit}" for digit in "ab")
 
 
-def send_request(address: str, method: str, path: str, body: object, token: str = "secret") -> tuple[int, bytes]:
+def create_tokens(address: str) -> None:
+    """Create ``READER`` and ``WEB``."""
+    for secret, prefix, policy in ((READER, "", "read"), (WEB, "web", "write")):
+        rules = f'service_prefix "{prefix}" {{ policy = "{policy}" }} node_prefix "" {{ policy = "read" }}'
+        create_token(address, ROOT, secret, rules)
+
+
+def send_request(address: str, method: str, path: str, body: object, token: str = ROOT) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection(address, timeout=30)
     try:
         connection.request(method, path, json.dumps(body), {"X-Consul-Token": token})

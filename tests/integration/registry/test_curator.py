@@ -15,6 +15,7 @@ from tests.support.clusters import running_ensemble, servers_of
 from tests.support.ensembles import OURS
 from tests.support.registry import TIMEOUT, call, eventually, run
 
+from lab.simulation.registry.instances import register
 from quorate.registry.curator import bridge
 from quorate.registry.registry import Registry
 from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Key
@@ -60,7 +61,7 @@ async def until(client: Client, path: str, predicate: Callable[[Any], bool]) -> 
 async def settle(client: Client, registry: Registry) -> None:
     """Wait until the bridge has handled all earlier changes of the znodes and of the catalog."""
     name = f"marker-{registry.catalog.index}"
-    assert await call(registry.register, WEB._replace(service=name)) == ""
+    assert await call(register, registry, WEB._replace(service=name)) == ""
     await published(client, f"/services/{name}/n1:w1")
     await write(client, f"/services/{name}/d1", json.dumps(CURATOR_NODE).encode())
     await eventually(lambda: len(registry.catalog.instances(name)) == 2)
@@ -69,7 +70,7 @@ async def settle(client: Client, registry: Registry) -> None:
 def test_healthy_instances_are_exported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB) == ""
+        assert await call(register, one, WEB) == ""
         exported = await until(client, "/services/web/n1:w1", bool)
         assert (exported["name"], exported["id"], exported["address"], exported["port"]) == (
             "web",
@@ -77,11 +78,11 @@ def test_healthy_instances_are_exported(ensemble: str) -> None:
             "10.0.0.5",
             80,
         )
-        assert await call(two.heartbeat, WEB.key, "c", CRITICAL, "") == ""
+        assert await call(register, two, WEB._replace(checks=(WEB.checks[0]._replace(status=CRITICAL),))) == ""
         await until(client, "/services/web/n1:w1", lambda found: found is None)
-        assert await call(one.heartbeat, WEB.key, "c", PASSING, "") == ""
+        assert await call(one.heartbeat, WEB.key, "c") == ""
         await until(client, "/services/web/n1:w1", bool)
-        assert await call(one.register, WEB._replace(port=81)) == ""
+        assert await call(register, one, WEB._replace(port=81)) == ""
         await until(client, "/services/web/n1:w1", lambda found: found["port"] == 81)
         assert await call(one.deregister, WEB.key) == ""
         await until(client, "/services/web/n1:w1", lambda found: found is None)
@@ -111,7 +112,8 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
         await settle(client, two)
         assert two.catalog.index_of("db") == index
 
-        assert "only it can change it" in await call(two.override, CURATOR_KEY, "DOWN", "")
+        refusal = await call(two.change, CURATOR_KEY, lambda found: found._replace(override="DOWN"))
+        assert "only it can change it" in refusal
         client.stop()
         await eventually(lambda: not two.catalog.instances("db"))
         (marker,) = two.catalog.on_node(CURATOR_KEY.node)
@@ -145,7 +147,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB) == ""
+        assert await call(register, one, WEB) == ""
         await until(client, "/services/web/n1:w1", bool)
         assert (await call(client.send, requests.exists("/services/web/n1:w1"))).value.version > 0
         client.stop()
@@ -156,7 +158,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
 def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB._replace(source="eureka")) == ""
+        assert await call(register, one, WEB._replace(source="eureka")) == ""
         await until(client, "/services/web/w1", bool)
         theirs = json.dumps({**CURATOR_NODE, "name": "web", "id": "w1"}).encode()
         await call(client.send, requests.delete("/services/web/w1"))
@@ -208,7 +210,7 @@ def test_subtrees_of_other_programs_are_left_alone(
         for name, znodes in FOREIGN.items():
             # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
             await write(client, f"/services/{name}", b"")
-            assert await call(one.register, WEB._replace(service=name, node=name)) == ""
+            assert await call(register, one, WEB._replace(service=name, node=name)) == ""
             await published(client, f"/services/{name}/{name}:w1")
             for path, data in znodes.items():
                 await write(client, f"/services/{name}{path}", data)
@@ -216,7 +218,7 @@ def test_subtrees_of_other_programs_are_left_alone(
             # The other program's znodes come first, and ours is never created.
             await settle(client, two)
             changes = (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion
-            assert await call(one.register, WEB._replace(service=name, node=name, id="w2")) == ""
+            assert await call(register, one, WEB._replace(service=name, node=name, id="w2")) == ""
             await settle(client, two)
             assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
             assert f"/services/{name} is not updated" in caplog.text
@@ -243,7 +245,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB._replace(service="shop", meta={"zone": "a"})) == ""
+        assert await call(register, one, WEB._replace(service="shop", meta={"zone": "a"})) == ""
         assert (await until(client, "/services/shop/n1:w1", bool))["payload"] is None
         await call(client.send, requests.create("/services/shop/d1", with_payload(spring), ephemeral=True))
         payload = (await until(client, "/services/shop/n1:w1", lambda found: found["payload"]))["payload"]
@@ -258,7 +260,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
 def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""
+        assert await call(register, one, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""
         exported = await until(client, "/services/tls/n1:w1", bool)
         assert (exported["port"], exported["sslPort"]) == (443, 443)
         data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()

@@ -43,7 +43,7 @@ def wait_until_published(ensemble: Ensemble, port: int) -> None:
 
         def is_published() -> bool:
             with suppress(NoNodeError):
-                return bool(json.loads(client.get("/services/web/addr-10-0-0-5:web")[0])["port"] == port)
+                return bool(json.loads(client.get("/services/web/host:web")[0])["port"] == port)
             return False
 
         wait_until(is_published, TIMEOUT, f"port {port} is published")

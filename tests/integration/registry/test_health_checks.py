@@ -125,7 +125,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
         "named": authority.issue_cert("web.example"),
         "unknown": trustme.CA().issue_cert("127.0.0.1"),
     }
-    nodes = RegistryNodes(folder, extra="enable_script_checks = true\n")
+    nodes = RegistryNodes(folder, settings={"enable_script_checks": True})
     (node,) = nodes.nodes
     node.process.command[:0] = ["env", f"SSL_CERT_FILE={folder / 'ca.pem'}"]
     with ExitStack() as stack:

@@ -5,22 +5,17 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from tests.integration.registry.acl import send_request
+from tests.integration.registry.acl import ROOT, WEB, create_tokens, send_request
 from tests.support.clusters import running_cluster
 
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Registry
 
-ALL, WEB = "secret", "other"
-WEB_TOKEN = {
-    "acl.tokens.web.secret": WEB,
-    "acl.tokens.web.rules": 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }',
-}
-
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[str]:
-    with running_cluster(registry=Registry(token=ALL, config=WEB_TOKEN)) as cluster:
+    with running_cluster(registry=Registry(token=ROOT)) as cluster:
+        create_tokens(cluster.registry.consul)
         yield cluster.registry.consul
 
 
@@ -53,12 +48,12 @@ def test_vip_address_requires_permission_for_its_name(node: str, field: str, vip
 
 
 def test_check_id_requires_permission_for_its_owner(node: str) -> None:
-    assert put(node, ALL, "agent/check/register", {"Name": "disk", "TTL": "1h"}) == 200
-    assert put(node, ALL, "agent/service/register", service("db", "alive")) == 200
+    assert put(node, ROOT, "agent/check/register", {"Name": "disk", "TTL": "1h"}) == 200
+    assert put(node, ROOT, "agent/service/register", service("db", "alive")) == 200
     assert put(node, WEB, "agent/service/register", {"Name": "web-1"}) == 200
     for id_, status in (("disk", 403), ("alive", 403), ("free", 200)):
         check = {"Name": id_, "ServiceID": "web-1"}
-        entry = {"Node": "addr-127-0-0-1", "Address": "127.0.0.1", "SkipNodeUpdate": True, "Check": check}
+        entry = {"Node": "node-1", "Address": "127.0.0.1", "SkipNodeUpdate": True, "Check": check}
         assert put(node, WEB, "agent/service/register", service("web-1", id_)) == status
         assert put(node, WEB, "agent/check/register", {**check, "TTL": "1h"}) == status
         assert put(node, WEB, "catalog/register", entry) == status
@@ -66,16 +61,16 @@ def test_check_id_requires_permission_for_its_owner(node: str) -> None:
 
 def test_node_check_takes_over_the_id_that_a_service_used_first(node: str) -> None:
     assert put(node, WEB, "agent/service/register", service("web-2", "memory")) == 200
-    assert put(node, ALL, "agent/check/register", {"Name": "memory", "TTL": "1h"}) == 200
-    assert put(node, ALL, "agent/check/pass/memory") == 200
+    assert put(node, ROOT, "agent/check/register", {"Name": "memory", "TTL": "1h"}) == 200
+    assert put(node, ROOT, "agent/check/pass/memory") == 200
     assert put(node, WEB, "agent/check/warn/memory") == 403
     assert statuses(node, "memory") == {"": "passing"}
 
 
 def test_token_with_both_permissions_moves_a_check_to_a_service(node: str) -> None:
-    assert put(node, ALL, "agent/check/register", {"Name": "load", "TTL": "1h"}) == 200
-    assert put(node, ALL, "agent/service/register", service("web-3", "load")) == 200
-    assert put(node, ALL, "agent/check/pass/load") == 200
+    assert put(node, ROOT, "agent/check/register", {"Name": "load", "TTL": "1h"}) == 200
+    assert put(node, ROOT, "agent/service/register", service("web-3", "load")) == 200
+    assert put(node, ROOT, "agent/check/pass/load") == 200
     assert statuses(node, "load") == {"web-3": "passing"}
 
 

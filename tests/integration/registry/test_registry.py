@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
+from lab.simulation.registry.instances import register
 from quorate.registry.registry import UNKNOWN, Registry
 from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Key, Node
 
@@ -15,7 +16,7 @@ JOB = Instance("job", "j1", "n1", port=80)
 
 def test_all_members_see_registration_update_and_deregistration() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(one.register, WEB) == ""
+        assert await call(register, one, WEB) == ""
         instance = one.catalog.instance(WEB.key)
         assert instance is not None
         assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, one.member)
@@ -23,14 +24,13 @@ def test_all_members_see_registration_update_and_deregistration() -> None:
         assert two.catalog.instances("web") == (instance,)
         assert one.catalog.index == two.catalog.index == instance.modified
 
-        assert await call(one.heartbeat, WEB.key, "c", PASSING, "fine") == ""
+        assert await call(one.heartbeat, WEB.key, "c") == ""
         await eventually(lambda: two.catalog.instances("web")[0].health == PASSING)
         index = two.catalog.index_of("web")
         assert index > instance.modified
 
-        # Repeating the heartbeat and the registration changes nothing.
-        assert await call(two.heartbeat, WEB.key, "c", PASSING, "fine") == ""
-        assert await call(two.register, WEB) == ""
+        # Repeating the heartbeat changes nothing.
+        assert await call(two.heartbeat, WEB.key, "c") == ""
         assert two.catalog.index_of("web") == index
         assert two.catalog.instances("web")[0].health == PASSING
 
@@ -45,7 +45,7 @@ def test_all_members_see_registration_update_and_deregistration() -> None:
 
 def test_concurrent_updates_of_one_record_are_all_kept() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(one.register, WEB) == ""
+        assert await call(register, one, WEB) == ""
         await fresh(two)
 
         def tagged(tag: str) -> Callable[[Instance | None], Instance]:
@@ -68,7 +68,7 @@ def test_deregistering_a_node_removes_its_instances() -> None:
         node = Node("db 1", address="10.0.0.9")
         assert await call(one.change_node, node.name, lambda _: node) == ""
         for service in ("pg", "redis"):
-            assert await call(one.register, Instance(service, service, "db 1")) == ""
+            assert await call(register, one, Instance(service, service, "db 1")) == ""
         await fresh(two)
         assert sorted(instance.key for instance in two.catalog.on_node("db 1")) == [
             Key("pg", "pg", "db 1"),
@@ -86,10 +86,10 @@ def test_deregistering_a_node_removes_its_instances() -> None:
 def test_restarted_member_has_the_same_indexes() -> None:
     async def main(leader: Member, follower: Member, late: Member) -> None:
         one, two = leader.registry, follower.registry
-        assert await call(one.register, WEB) == ""
+        assert await call(register, one, WEB) == ""
         await late.stop()
         for number in range(30):
-            assert await call(one.register, WEB._replace(id=f"w{number}")) == ""
+            assert await call(register, one, WEB._replace(id=f"w{number}")) == ""
         assert await call(one.deregister, WEB.key) == ""
         late.start()
         later = late.registry
@@ -106,13 +106,13 @@ def test_restarted_member_has_the_same_indexes() -> None:
 def test_in_flight_write_does_not_change_a_recreated_record(written: Instance | None) -> None:
     async def main(leader: Member, follower: Member) -> None:
         one, two = follower.registry, leader.registry
-        assert await call(one.register, JOB) == ""
+        assert await call(register, one, JOB) == ""
         (old,) = one.catalog.instances("job")
         held = follower.hold_write()
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
         release = await held
         assert await call(two.deregister, JOB.key) == ""
-        assert await call(two.register, JOB) == ""
+        assert await call(register, two, JOB) == ""
         (new,) = two.catalog.instances("job")
         release()
         assert await change == ""
@@ -140,7 +140,7 @@ def test_in_flight_write_does_not_change_a_recreated_node() -> None:
 def test_concurrent_removals_at_two_members_all_succeed() -> None:
     async def main(one: Registry, two: Registry) -> None:
         jobs = [JOB._replace(id=f"j{number}") for number in range(500)]
-        assert set(await asyncio.gather(*(call(one.register, job) for job in jobs))) == {""}
+        assert set(await asyncio.gather(*(call(register, one, job) for job in jobs))) == {""}
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
         assert set(await asyncio.gather(*removals)) == {""}
         await fresh(one)

@@ -13,7 +13,7 @@ from typing import Any
 
 import consul
 import pytest
-from tests.integration.registry.acl import ACL, send_request
+from tests.integration.registry.acl import READER, ROOT, WEB, create_tokens, send_request
 from tests.support.go import build_go_program
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
@@ -26,7 +26,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL) as running:
+    prefix = ["env", "QUORATE_HTTP_HOSTS=registry.example"]
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, token=ROOT, prefixes=[prefix] * 2) as running:
+        create_tokens(running.http[0])
         yield running
 
 
@@ -56,49 +58,39 @@ def test_client_without_a_valid_token_is_denied(nodes: RegistryNodes) -> None:
 
 
 def test_basic_auth_password_acts_as_a_token(nodes: RegistryNodes) -> None:
-    paths = ("/", "/eureka/apps")
+    paths = ("/ui/", "/eureka/apps")
     statuses = {
-        password: [status_of(nodes, path, password) for path in paths]
-        for password in ("", "wrong", "other", "look", "secret")
+        password: [status_of(nodes, path, password) for path in paths] for password in ("", "wrong", WEB, READER, ROOT)
     }
     refused = [401, 401]
     assert statuses == {
         "": refused,
         "wrong": refused,
-        "other": refused,
-        "look": [200, 200],
-        "secret": [200, 200],
+        WEB: refused,
+        READER: [200, 200],
+        ROOT: [200, 200],
     }
-    leases = {app: status_of(nodes, f"/eureka/apps/{app}/none", "other", "DELETE") for app in ("WEB-1", "DB")}
+    leases = {app: status_of(nodes, f"/eureka/apps/{app}/none", WEB, "DELETE") for app in ("WEB-1", "DB")}
     assert leases == {"WEB-1": 404, "DB": 401}
 
 
 def test_each_client_can_send_its_token(nodes: RegistryNodes) -> None:
     host, _, port = nodes.http[1].partition(":")
-    with Client(nodes.http[0], token="other") as client, client.register("web", port=80, address="10.0.0.5"):
-        theirs = consul.Consul(host, int(port), token="secret")
+    with Client(nodes.http[0], token=WEB) as client, client.register("web", port=80, address="10.0.0.5"):
+        theirs = consul.Consul(host, int(port), token=ROOT)
         assert [entry["Service"]["Port"] for entry in theirs.health.service("web")[1]] == [80]
         manager = urllib.request.HTTPPasswordMgrWithDefaultRealm()
-        manager.add_password(None, f"http://{host}:{port}/", "any", "look")
+        manager.add_password(None, f"http://{host}:{port}/", "any", READER)
         opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(manager))
         with opener.open(f"http://{host}:{port}/eureka/apps/WEB") as found:
             assert b"10.0.0.5" in found.read()
 
 
-def test_each_member_accepts_heartbeats(nodes: RegistryNodes) -> None:
-    one, two = [consul.Consul(port=int(address.rpartition(":")[2]), token="secret") for address in nodes.http]
-    one.agent.service.register("beats", port=80, check=consul.Check.ttl("1h"))
-    assert two.agent.check.ttl_pass("service:beats")
-    assert len(one.health.service("beats", passing=True)[1]) == 1
-    assert one.agent.check.ttl_fail("service:beats")
-    assert two.health.service("beats", passing=True)[1] == []
-
-
 def test_cluster_holds_many_tokens(tmp_path: Path) -> None:
     """Vault creates one token per lease. These need more than the 512 KiB that one record may have."""
-    with RegistryNodes(tmp_path, extra=ACL) as nodes, ThreadPoolExecutor(16) as pool:
+    with RegistryNodes(tmp_path, token=ROOT) as nodes, ThreadPoolExecutor(16) as pool:
 
-        def send(method: str, path: str, body: object = None, token: str = "secret") -> Any:
+        def send(method: str, path: str, body: object = None, token: str = ROOT) -> Any:
             status, text = send_request(nodes.http[0], method, f"/v1/acl/{path}", body, token)
             assert status == 200, text
             return json.loads(text)
@@ -125,7 +117,7 @@ def test_cross_site_requests_are_rejected(nodes: RegistryNodes) -> None:
         ("POST", {"Origin": "http://evil.example"}),
         ("POST", {}),
     ):
-        connection.request(method, "/eureka/apps/WEB", b"", {"X-Consul-Token": "secret", **headers})
+        connection.request(method, "/eureka/apps/WEB", b"", {"X-Consul-Token": ROOT, **headers})
         response = connection.getresponse()
         response.read()
         found.append(response.status)
@@ -142,7 +134,7 @@ def test_script_checks_require_enable_script_checks(
         500,
         b"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true",
     )
-    with RegistryNodes(tmp_path_factory.mktemp("scripts"), extra="enable_script_checks = true\n") as allowed:
+    with RegistryNodes(tmp_path_factory.mktemp("scripts"), settings={"enable_script_checks": True}) as allowed:
         assert (
             send_request(allowed.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})[0]
             == 200
@@ -150,7 +142,7 @@ def test_script_checks_require_enable_script_checks(
         node = allowed.nodes[0]
         wait_until(lambda: node.request("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
         found = node.request("GET", "/v1/health/service/web")
-        assert found[0]["Checks"][0]["Output"] == "from a program\n"
+        assert found[0]["Checks"][-1]["Output"] == "from a program\n"
 
 
 @pytest.mark.compat
@@ -159,6 +151,6 @@ def test_go_client_manages_tokens(nodes: RegistryNodes) -> None:
     program = build_go_program(
         "consultokens", ["go", "install", "./consultokens"], Path(__file__).parents[1] / "consul" / "consulgo"
     )
-    ended = subprocess.run([program, nodes.http[0], "secret"], capture_output=True, text=True, timeout=90, check=False)
+    ended = subprocess.run([program, nodes.http[0], ROOT], capture_output=True, text=True, timeout=90, check=False)
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == ["policy", "token", "rights", "deleted"]

@@ -27,7 +27,7 @@ from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
-from quorate.testing import Cluster, ClusterError, Kv, ZooKeeper
+from quorate.testing import Cluster, ClusterError, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
@@ -36,7 +36,8 @@ TIMEOUT_S = 60.0
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
-    with Cluster(registry=3, zookeeper=ZooKeeper(3, config={"extendedTypesEnabled": True}), kafka=3) as cluster:
+    zookeeper = ZooKeeper(3, config={"extendedTypesEnabled": True})
+    with Cluster(kv=3, registry=3, zookeeper=zookeeper, kafka=3) as cluster:
         yield cluster
 
 
@@ -168,7 +169,12 @@ def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
         assert services.instances("web")
         cluster.kv.advance(601)
         assert [item.key for item in store.list()] == ["long"]
-        wait_until(lambda: not services.instances("web"), TIMEOUT_S, "the end of its time to live")
+        agents = cluster.registry.consul.split(",")
+        session = httpx.put(f"http://{agents[0]}/v1/session/create", timeout=TIMEOUT_S).json()["ID"]
+        cluster.registry.advance(601)
+        assert not services.instances("web")
+        sessions = httpx.get(f"http://{agents[1]}/v1/session/list", timeout=TIMEOUT_S).json()
+        assert [one["ID"] for one in sessions] == [session], "the agents must stay alive"
         assert cluster.kv.leader == leader
 
 
@@ -217,7 +223,7 @@ def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
 
 
 def test_default_limits_are_those_of_the_originals() -> None:
-    with Cluster(zookeeper=1, kv=1) as cluster, contextlib.ExitStack() as opened:
+    with Cluster(registry=1) as cluster, contextlib.ExitStack() as opened:
         where, admin = split_host_port(cluster.zookeeper.hosts), cluster.zookeeper[1].ports["admin"]
         assert "not in the whitelist" in four_letter_word(*where, "ruok")
         with RawClient(*where, timeout_ms=40_000) as raw:
@@ -228,7 +234,7 @@ def test_default_limits_are_those_of_the_originals() -> None:
 
         def refused() -> bool:
             """Open one more connection, and keep it."""
-            connection = http.client.HTTPConnection(cluster.kv.consul, timeout=TIMEOUT_S)
+            connection = http.client.HTTPConnection(cluster.registry.consul, timeout=TIMEOUT_S)
             opened.callback(connection.close)
             try:
                 connection.request("GET", "/v1/status/leader")
@@ -296,7 +302,7 @@ def fault_at(cluster: Cluster, *words: str) -> str:
 def test_reset_and_expire_from_the_command_line() -> None:
     from quorate.kv.client.sync import Client as Store
 
-    with Cluster(registry=1) as cluster, Store(cluster.kv.hosts) as store:
+    with Cluster(kv=1, zookeeper=1) as cluster, Store(cluster.kv.hosts) as store:
         fault = partial(fault_at, cluster)
         port = cluster.zookeeper[1].ports["client"]
 
@@ -378,13 +384,6 @@ def test_a_single_member_is_the_leader() -> None:
     with Cluster(zookeeper=1, kafka=1) as cluster:
         for service in (cluster.zookeeper, cluster.kafka):
             assert (service.leader, service.followers) == (service[1], [])
-
-
-def test_a_store_without_zookeeper_names_its_leader() -> None:
-    with Cluster(kv=Kv(token="secret")) as cluster:
-        url, peer = f"http://{cluster.kv.consul}/v1", cluster.kv[1].ports["peer"]
-        assert httpx.get(f"{url}/status/leader").json() == f"127.0.0.1:{peer}"
-        assert [httpx.put(f"{url}/kv/key?token={token}").status_code for token in ("secret", "")] == [200, 403]
 
 
 def test_asyncio() -> None:
@@ -487,6 +486,6 @@ def test_debug_logs_have_the_protocol_messages_without_their_data() -> None:
         httpx.put(f"{url}/kv/confidential", content="confidential", timeout=TIMEOUT_S).raise_for_status()
         httpx.put(f"{url}/agent/service/register", json={"Name": "confidential"}, timeout=TIMEOUT_S).raise_for_status()
         lines = [line for path in cluster.logs().values() for line in path.read_text().splitlines()]
-    sent = [line.partition(" to member ")[2] for line in lines if " DEBUG " in line]
+    sent = [line.partition(" to member ")[2] for line in lines if " DEBUG " in line and " to member " in line]
     assert {"Prepare", "Accept", "Notification", "PROPOSAL"} <= {line.split()[1] for line in sent}
     assert not [line for line in sent if "confidential" in line]

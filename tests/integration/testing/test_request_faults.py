@@ -35,7 +35,8 @@ FAST_HEARTBEATS = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with running_cluster(kafka=Kafka(config=FAST_HEARTBEATS), zookeeper=zookeeper_spec(), kv=1) as cluster:
+    kafka = Kafka(config=FAST_HEARTBEATS)
+    with running_cluster(kafka=kafka, zookeeper=zookeeper_spec(), kv=1, registry=1) as cluster:
         yield cluster
 
 
@@ -121,8 +122,8 @@ def test_zookeeper_keeps_the_order_of_responses(cluster: Cluster) -> None:
 
 
 def test_consul(cluster: Cluster) -> None:
-    faults = cluster.kv.faults
-    with httpx.Client(base_url=f"http://{cluster.kv.consul}/v1/kv/", timeout=TIMEOUT_S) as http:
+    faults = cluster.registry.faults
+    with httpx.Client(base_url=f"http://{cluster.registry.consul}/v1/kv/", timeout=TIMEOUT_S) as http:
         with faults.drop_request("PUT", key="lost"), pytest.raises(httpx.TransportError):
             http.put("lost")
         with faults.drop_response("PUT", path="/v1/kv/stored"), pytest.raises(httpx.TransportError):
@@ -135,10 +136,10 @@ def test_consul(cluster: Cluster) -> None:
 
 def test_keys_in_a_consul_transaction(cluster: Cluster) -> None:
     def status(body: object) -> int:
-        return httpx.put(f"http://{cluster.kv.consul}/v1/txn", json=body, timeout=TIMEOUT_S).status_code
+        return httpx.put(f"http://{cluster.registry.consul}/v1/txn", json=body, timeout=TIMEOUT_S).status_code
 
     other = {"KV": {"Verb": "set", "Key": "txn/other"}}
-    with cluster.kv.faults.error("PUT", 429, key="txn/chosen", times=0):
+    with cluster.registry.faults.error("PUT", 429, key="txn/chosen", times=0):
         assert status([other]) == 200
         assert status([other, {"KV": {"Verb": "set", "Key": "txn/chosen"}}]) == 429
         assert status([{"kv": {"verb": "get", "key": "txn/chosen"}}]) == 429
@@ -146,7 +147,7 @@ def test_keys_in_a_consul_transaction(cluster: Cluster) -> None:
 
 
 def test_store(cluster: Cluster) -> None:
-    faults = cluster.kv.store_faults
+    faults = cluster.kv.faults
     with store_client(cluster.kv) as client:
         with faults.drop_response("write", key="once"), faults.error("write", "BUSY", key="once"):
             client.put("once", b"1")
@@ -179,8 +180,8 @@ def test_a_rejected_create_is_not_committed(cluster: Cluster) -> None:
 
 
 def test_a_rejected_put_is_not_committed(cluster: Cluster) -> None:
-    url = f"http://{cluster.kv.consul}/v1/kv/rejected"
-    with cluster.kv.faults.error("PUT", 429, after_commit=True):
+    url = f"http://{cluster.registry.consul}/v1/kv/rejected"
+    with cluster.registry.faults.error("PUT", 429, after_commit=True):
         assert [httpx.put(url + query, timeout=TIMEOUT_S).status_code for query in ("?cas=x", "")] == [500, 429]
 
 
@@ -192,10 +193,10 @@ def waiting_read(cluster: Cluster, protocol: str, name: str) -> tuple[socket.soc
         topics = [{"topic": name, "partitions": [{"partition": 0, "fetch_offset": 1}]}]
         request = encode_request(Api.FETCH, 4, 1, "test", {"max_wait_ms": 600_000, "min_bytes": 1, "topics": topics})
     else:
-        url = f"http://{cluster.kv.consul}/v1/kv/{name}"
+        url = f"http://{cluster.registry.consul}/v1/kv/{name}"
         httpx.put(url, timeout=TIMEOUT_S).raise_for_status()
         index = httpx.get(url, timeout=TIMEOUT_S).headers["X-Consul-Index"]
-        address, rule = cluster.kv.consul, cluster.kv.faults.crash("GET", key=name, after_commit=True)
+        address, rule = cluster.registry.consul, cluster.registry.faults.crash("GET", key=name, after_commit=True)
         request = f"GET /v1/kv/{name}?index={index}&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
     client = socket.create_connection(split_host_port(address), TIMEOUT_S)
     client.sendall(request)
@@ -225,7 +226,7 @@ def test_a_rule_that_ends_before_the_response_has_no_effect(cluster: Cluster, pr
         if protocol == "kafka":
             cluster.kafka.produce("outlived", "second")
         else:
-            httpx.put(f"http://{cluster.kv.consul}/v1/kv/outlived", content=b"second", timeout=TIMEOUT_S)
+            httpx.put(f"http://{cluster.registry.consul}/v1/kv/outlived", content=b"second", timeout=TIMEOUT_S)
         assert client.recv(1)
 
 
@@ -242,18 +243,18 @@ def test_an_error_passes_over_a_request_without_a_place_for_it() -> None:
 
 
 def test_a_member_restarts_with_its_faults_after_the_temporary_folder_was_cleaned() -> None:
-    with Cluster(kv=1) as cluster:
-        control, url = cluster._running().control, f"http://{cluster.kv.consul}/v1/status/leader"
+    with Cluster(registry=1) as cluster:
+        control, url = cluster._running().control, f"http://{cluster.registry.consul}/v1/status/leader"
 
         def responds() -> bool:
             with suppress(httpx.TransportError):
                 return httpx.get(url, timeout=TIMEOUT_S).is_success
             return False
 
-        cluster.kv[1].delay(100)
-        cluster.kv[1].kill()
+        cluster.registry[1].delay(100)
+        cluster.registry[1].kill()
         shutil.rmtree(Path(control.path).parent)
-        control.request("start", member="kv/1")
+        control.request("start", member="consul/1")
         wait_until(responds, TIMEOUT_S, "the restart")
         assert httpx.get(url, timeout=TIMEOUT_S).elapsed.total_seconds() >= 0.1
 
@@ -277,18 +278,18 @@ def test_a_delay_ends_with_its_rule(cluster: Cluster) -> None:
 
 
 def test_a_paused_member_learns_that_a_fault_has_ended(cluster: Cluster) -> None:
-    control, member = cluster._running().control, cluster.kv[1]
+    control, member = cluster._running().control, cluster.registry[1]
     member.pause()
     member.cut(clients=True)
     control.request("heal")
     member.resume()
     for _ in range(2):  # The first request may be handled before the member reads its fault state.
-        assert httpx.get(f"http://{cluster.kv.consul}/v1/status/leader", timeout=TIMEOUT_S).status_code == 200
+        assert httpx.get(f"http://{cluster.registry.consul}/v1/status/leader", timeout=TIMEOUT_S).status_code == 200
 
 
 def test_large_rules_reach_a_paused_member(cluster: Cluster) -> None:
     """Each state is larger than a datagram on macOS, and together they exceed a socket's buffer on Linux."""
-    faults, member, key = cluster.kv.faults, cluster.kv[1], "k" * 3000
+    faults, member, key = cluster.registry.faults, cluster.registry[1], "k" * 3000
     member.pause()
     try:
         for _ in range(100):
@@ -297,7 +298,7 @@ def test_large_rules_reach_a_paused_member(cluster: Cluster) -> None:
         rule = faults.error("GET", 429, key=key)
     finally:
         member.resume()
-    url = f"http://{cluster.kv.consul}/v1/kv/{key}"
+    url = f"http://{cluster.registry.consul}/v1/kv/{key}"
     with rule:
         wait_until(lambda: httpx.get(url, timeout=TIMEOUT_S).status_code == 429, TIMEOUT_S, "the last rule")
 
@@ -325,7 +326,7 @@ def test_command(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
 
     assert fault("add consul error GET --key shop/* --error 503 --times 0") == 0
     number = int(capsys.readouterr().out)
-    url = f"http://{cluster.kv.consul}/v1/kv/shop/a"
+    url = f"http://{cluster.registry.consul}/v1/kv/shop/a"
     assert [httpx.get(url, timeout=TIMEOUT_S).status_code for _ in range(2)] == [503, 503]
     assert fault("heal") == fault("rules --json") == 0
     listed = json.loads(capsys.readouterr().out)
@@ -364,17 +365,12 @@ def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:
     assert "getChildren skip=1 times=0` never fired" in output
 
 
-def test_members_share_the_count_and_are_not_affected_themselves() -> None:
-    with running_cluster(kv=3) as cluster:
-        urls = [f"http://{address}/v1/kv/shared" for address in cluster.kv.consul.split(",")]
-        with cluster.kv.faults.error("PUT", 429, skip=1):
+def test_members_share_the_count() -> None:
+    with running_cluster(registry=3, zookeeper=1) as cluster:
+        urls = [f"http://{address}/v1/kv/shared" for address in cluster.registry.consul.split(",")]
+        with cluster.registry.faults.error("PUT", 429, skip=1):
             assert [httpx.put(url, timeout=TIMEOUT_S).status_code == 429 for url in urls] == [False, True, False]
-        forwarded = cluster.kv.store_faults.drop_request("write")
-        for url in urls:
-            httpx.put(url, timeout=TIMEOUT_S)
-        with pytest.raises(AssertionError, match="never fired"):
-            forwarded.remove()
-        with pytest.raises(ClusterError, match="expected one of consul, kv"):
+        with pytest.raises(ClusterError, match="expected one of zookeeper, consul"):
             cluster._running().control.request("add_rule", service="kafka")
 
 

@@ -49,16 +49,6 @@ def test_a_server_names_the_leader_as_soon_as_it_has_committed_a_write() -> None
     write_until_committed(spare)
 
 
-def test_a_member_without_an_agent_names_the_leader_before_it_is_in_the_catalog() -> None:
-    with VirtualServers() as servers:
-        leader, follower = servers.leader, servers.followers[0]
-        servers.world.kill(follower, powered=False)
-        servers.until(lambda: f"node-{follower}" not in servers.registries[leader].members.alive, "it leaves", 10)
-        servers.start(follower)
-        servers.put("kv/key", sid=follower)
-        assert servers.get("status/leader", follower) == servers.get("status/leader", leader) != ""
-
-
 def test_a_stale_read_shows_that_there_is_no_leader() -> None:
     def access() -> AclResolver:
         return AclResolver({"root": Authorizer(MANAGEMENT, "root")}, Authorizer("anonymous", "", Rules([], False)))
@@ -68,7 +58,7 @@ def test_a_stale_read_shows_that_there_is_no_leader() -> None:
         servers.request(1, "POST", "/v1/query?token=root", {"Name": "web", "Service": {"Service": "web"}})
         for sid in MEMBERS:
             servers.cut_off(sid)
-        servers.until(lambda: servers.get("status/leader") == "", "the member has no leader", 10)
+        servers.until(lambda: not servers.registries[1].service.leader, "the member has no leader", 10)
         for target in ("kv/key", "catalog/nodes", "session/list", "query/web/execute", "acl/policies"):
             response = servers.request(1, "GET", f"/v1/{target}?stale&token=root").response
             assert response is not None

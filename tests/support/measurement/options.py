@@ -45,17 +45,17 @@ def documented() -> dict[str, set[str]]:
                 for name in (*sentinel_directives._GLOBAL, *sentinel_directives._PER_MASTER, *by_hand)
             ],
         },
-        "node.toml": {normalized("node.toml", key) for page in ("kv.md", "registry.md") for key in _node_keys(page)},
+        "node.toml": set(_node_keys("kv.md")),
     }
 
 
 def normalized(kind: str, name: str) -> str:
-    """The name without the parts that a user chooses: member numbers, listeners, mechanisms and token names."""
+    """The name without the parts that a user chooses: member numbers, listeners and mechanisms."""
     if kind == "zoo.cfg":
         return re.sub(r"\.\d+$", ".N", name.removeprefix("zookeeper."))
     if kind == "server.properties":
         return re.sub(r"^listener\.name\.[^.]+\.((plain|scram-sha-\d+|oauthbearer)\.)?", "", name)
-    return re.sub(r"^acl\.tokens\.(?!initial_management)[^.]+", "acl.tokens.NAME", name)
+    return name
 
 
 def _first_column(text: str) -> list[str]:

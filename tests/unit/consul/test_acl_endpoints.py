@@ -184,7 +184,7 @@ def test_a_blocking_query_needs_its_permission_also_when_its_wait_ends(path: str
 
 # ---- rejected requests
 
-STATIC_ERROR = "403 Permission denied: it is defined in the [acl] table"
+STATIC_ERROR = "403 Permission denied: it is defined in the servers' configuration"
 REJECTED: list[tuple[str, object, str]] = [
     ("PUT policy", {"Name": "c", "ID": OTHER}, "400 Bad request: Cannot specify the ID"),
     ("PUT policy", {"Name": "c", "Other": 1}, "400 Bad request: Policy decoding failed"),
@@ -519,25 +519,6 @@ def test_a_server_with_a_static_token_closes_the_bootstrap_for_the_others() -> N
     world.enter(follower, store.close_bootstrap)
     api.cluster.until(lambda: api.text("GET tokens") == "403 ACL not found", "the second attempt succeeds", 8)
     assert api.text("PUT bootstrap").startswith("403 Permission denied: ACL bootstrap no longer allowed")
-
-
-# ---- without the registry
-
-
-def test_without_the_registry_static_tokens_can_only_be_read() -> None:
-    api = Api(VirtualConsul(access=static_tokens))
-    names = ["global-management", *STATIC]
-    assert [one["Name"] for one in api("GET policies", None, "reader")] == names
-    tokens = api("GET tokens", None, "reader")
-    assert [(one["Policies"][0]["Name"], "SecretID" in one) for one in tokens] == [(name, False) for name in names]
-    assert api(f"GET token/{READER_ID}", None, "reader") == tokens[1]
-    assert api("GET token/self", None, "reader") == {**tokens[1], "SecretID": "reader"}
-    assert [api.text("GET token/self", None, ""), api.text(f"GET token/{OTHER}")] == ["403 ACL not found"] * 2
-    for path in ("tokens", "policies", "roles", f"token/{READER_ID}", "policy/name/reader"):
-        assert api.text(f"GET {path}", None, "nothing") == "403 Permission denied"
-    assert api.text(f"DELETE token/{READER_ID}", None, "reader") == "403 Permission denied"
-    for request, token in ((f"DELETE token/{READER_ID}", "root"), ("GET policy/name/reader", "reader")):
-        assert "requires a table [registry]" in api.text(request, None, token)
 
 
 def test_without_acls_the_endpoints_are_disabled() -> None:

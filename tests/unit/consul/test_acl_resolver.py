@@ -1,25 +1,20 @@
-"""The ``[acl]`` table, and the way from a request's token to its permissions."""
+"""The way from a request's token to its permissions."""
 
-import re
-import tomllib
 from base64 import b64encode
 
 import pytest
 
-from quorate.common.toml import Table
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer, load, token_of
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer, token_of
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.errors import ConfigError
 from quorate.net.http.message import Request, Response
 
-MANAGEMENT = 'tokens.initial_management = "root"\n'
-WEB = """tokens.web = { secret = "w", rules = 'service "web" { policy = "write" }' }\n"""
 ANONYMOUS = Authorizer("anonymous", "", Rules([], False))
 
 
-def loaded(text: str) -> AclResolver:
-    return load(Table(tomllib.loads(text), "acl", "node.toml"))
+def resolver() -> AclResolver:
+    rules = Rules(parse('service "web" { policy = "write" }'), False)
+    return AclResolver({"w": Authorizer("web", "w", rules)}, ANONYMOUS)
 
 
 def request(token: str = "", **headers: str) -> Request:
@@ -73,7 +68,7 @@ def test_a_denial_mentions_the_anonymous_token_only_for_acls(
 
 
 def test_an_agents_denial_names_the_missing_permission() -> None:
-    web = loaded(MANAGEMENT + WEB).resolve("w")
+    web = resolver().resolve("w")
     web.require_write("service", "web")
     with pytest.raises(HttpError, match="Permission denied: Missing service:write on db"):
         web.require_write("service", "db")
@@ -84,37 +79,8 @@ def test_without_acls_every_token_may_do_everything() -> None:
     assert not AclResolver(None, ANONYMOUS).resolve_request(request()).restricted
 
 
-@pytest.mark.parametrize(("policy", "allowed"), [("", False), ('default_policy = "allow"\n', True)])
-def test_the_default_policy_applies_to_all_clients_but_the_management_token(policy: str, allowed: bool) -> None:
-    access = loaded(policy + MANAGEMENT + WEB)
-    found = [access.resolve_request(request(token)).allows("key", "a") for token in ("", "w", "root")]
-    assert found == [allowed, allowed, True]
-    with pytest.raises(HttpError, match="ACL not found"):
-        access.resolve("other")
-
-
-def test_a_client_without_a_token_has_the_default_token() -> None:
-    assert loaded(MANAGEMENT + WEB + 'tokens.default = "w"').resolve_request(request()).name == "web"
-
-
-@pytest.mark.parametrize(
-    ("text", "message"),
-    [
-        (MANAGEMENT + "other = 1", "acl.other"),
-        (MANAGEMENT + 'tokens.web = { secret = "w", rules = "#", other = 1 }', "acl.tokens.web.other"),
-        (MANAGEMENT + 'tokens.web = { secret = "root", rules = "#" }', "initial_management has the same secret"),
-        (MANAGEMENT + WEB.replace("service", "services"), "acl.tokens.web.rules: line 1: services is not known"),
-        (MANAGEMENT + 'tokens.default = "w"', "acl.tokens.default: expected the secret of another token"),
-        *[(f'tokens.initial_management = "{secret}"', "printable ASCII") for secret in ("é", "a\\tb", "a ")],
-    ],
-)
-def test_an_invalid_table_is_rejected(text: str, message: str) -> None:
-    with pytest.raises(ConfigError, match=re.escape(message)):
-        loaded(text)
-
-
 def test_only_tokens_that_are_not_in_the_file_may_change() -> None:
-    access = loaded(MANAGEMENT + WEB)
+    access = resolver()
     assert not access.may_change(request("other"))
     access.find_managed = lambda secret: None
     assert [access.may_change(request(token)) for token in ("", "other", "w")] == [True, True, False]
@@ -128,7 +94,7 @@ def test_a_protected_router_challenges_clients_without_the_permission(token: str
         if secret == "unavailable":
             raise HttpError(500, NO_LEADER)
 
-    access = loaded(MANAGEMENT + WEB)
+    access = resolver()
     access.find_managed = find
     response = access.protect(lambda sent: Response(200), lambda one: one.allows("service", "web"))(request(token))
     assert isinstance(response, Response)

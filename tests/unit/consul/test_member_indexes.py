@@ -6,28 +6,30 @@ import pytest
 from tests.support.virtual_servers import VirtualServers
 
 WEB = "/v1/health/service/web?stale"
+HOST = {"Node": "host", "Address": "10.0.1.1"}
 CHANGES = {
-    "node check": ("agent/maintenance?enable=true", None, "agent/maintenance?enable=false"),
-    "instance": ("agent/service/register", {"Name": "web", "ID": "brief"}, "agent/service/deregister/brief"),
+    "node check": ({"Check": {"Name": "brief"}}, {"CheckID": "brief"}),
+    "instance": ({"Service": {"Service": "web", "ID": "brief"}}, {"ServiceID": "brief"}),
 }
+"""The fields of a registration, and of the deregistration that undoes it."""
 
 
 @pytest.fixture(params=["log", "snapshot"])
 def servers(request: pytest.FixtureRequest) -> Iterator[VirtualServers]:
     """A cluster whose members catch up from the log, or from a snapshot."""
     with VirtualServers(snapshot_entries=1 if request.param == "snapshot" else 10_000, kept_entries=0) as started:
-        started.put("agent/service/register", {"Name": "web"})
+        started.put("catalog/register", {**HOST, "Service": {"Service": "web"}})
         started.advance(0.1)
         yield started
 
 
 def add_and_remove(servers: VirtualServers, change: str) -> str:
     """Add a record and remove it again at member 1. Return the query of a client that saw only the addition."""
-    add, body, remove = CHANGES[change]
-    servers.put(add, body)
+    add, remove = CHANGES[change]
+    servers.put("catalog/register", {**HOST, **add})
     response = servers.request(1, "GET", WEB).response
     assert response is not None
-    servers.put(remove)
+    servers.put("catalog/deregister", {**HOST, **remove})
     return f"{WEB}&index={dict(response.headers)['X-Consul-Index']}"
 
 
@@ -57,11 +59,11 @@ def test_member_that_is_too_slow_to_see_the_record(servers: VirtualServers, chan
 
 def test_a_service_without_instances_keeps_its_index_while_others_change(servers: VirtualServers) -> None:
     index = servers.request(1, "GET", "/v1/health/service/db").index
-    servers.put("agent/service/register", {"Name": "web", "Port": 1})
+    servers.put("catalog/register", {**HOST, "Service": {"Service": "web", "Port": 1}})
     assert servers.request(2, "GET", "/v1/health/service/db").index == index
-    servers.put("agent/service/register", {"Name": "db"})
+    servers.put("catalog/register", {**HOST, "Service": {"Service": "db"}})
     present = servers.request(1, "GET", "/v1/health/service/db").index
-    servers.put("agent/service/deregister/db")
+    servers.put("catalog/deregister", {**HOST, "ServiceID": "db"})
     servers.restart(3)
     assert index < present < servers.request(3, "GET", "/v1/health/service/db").index
     assert len({servers.request(sid, "GET", "/v1/health/service/db").index for sid in servers.registries}) == 1
@@ -78,8 +80,8 @@ def test_member_that_restarts_after_a_restore(servers: VirtualServers) -> None:
     saved = servers.request(1, "GET", "/v1/snapshot").response
     assert saved is not None
     servers.put("snapshot", saved.body)
-    servers.put("agent/service/register", {"Name": "db"})
-    servers.put("agent/service/deregister/db")
+    servers.put("catalog/register", {**HOST, "Service": {"Service": "db"}})
+    servers.put("catalog/deregister", {**HOST, "ServiceID": "db"})
     take_snapshots(servers)
     servers.restart(max(servers.followers))
     assert len({servers.request(sid, "GET", "/v1/health/service/web").index for sid in servers.registries}) == 1

@@ -1,18 +1,14 @@
-"""The nodes of hosts without an agent, with three members on different hosts, in virtual time.
-
-tests/compat/consul/test_nodes.py compares with Consul.
-"""
+"""The nodes that stand for the addresses of Eureka's and Curator's instances, in virtual time."""
 
 import json
 from collections.abc import Callable
-from ipaddress import ip_network
-from random import Random
 from typing import Any
 from urllib.parse import parse_qsl
 
 import pytest
 from tests.support import virtual_agents
 
+from lab.simulation.registry.instances import register
 from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.catalog.backend import CatalogBackend
@@ -24,19 +20,25 @@ from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.net.http.server import HttpServer
 from quorate.registry.curator import bridge
-from quorate.registry.health.checks import needs_host
 from quorate.registry.state.hosts import host_of_node, node_name
-from quorate.registry.state.records import OUT_OF_SERVICE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
+from quorate.registry.state.records import (
+    CRITICAL,
+    OUT_OF_SERVICE,
+    PASSING,
+    SERF_HEALTH,
+    TCP,
+    TTL,
+    Check,
+    Instance,
+    Node,
+)
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
 from quorate.zookeeper.protocol.constants import ALL, READ
 
 A, B, PROXY = "10.1.0.5", "10.1.0.6", "10.1.0.9"
 NODE_A, NODE_B = "addr-10-1-0-5", "addr-10-1-0-6"
-WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "30s", "Status": "passing"}}
-APP_PORT = 8080
 MEMBERS = ("s11", "s12", "s13")
 
 
@@ -51,8 +53,8 @@ class Cluster:
         self.registries = [node.registry for node in self.nodes]
         self._routes: list[tuple[Router, EurekaEndpoints]] = []
         for node in self.nodes:
-            registry, env, address = node.registry, node.env, f"{node.address}:{virtual_agents.PORT}"
-            backend = CatalogBackend(env, registry, address, Backlog(env), trusted_proxies=[ip_network(PROXY)])
+            registry, env = node.registry, node.env
+            backend = CatalogBackend(env, registry, Backlog(env))
             eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env), ACLS_DISABLED)
             self._routes.append((Router(endpoints(backend, QueryEndpoints(backend)), barrier=registry.barrier), eureka))
         self.advance = self.world.advance
@@ -107,6 +109,15 @@ class Cluster:
             self.advance(0.1)  # Eureka's reads pass no barrier.
         return json.loads(self.send(host, "GET", path if path[0] == "/" else f"/v1/{path}", member=member).body)
 
+    def add_web(self, host: str, **fields: object) -> None:
+        """Register an instance of Consul's API on the node of the host's address."""
+        service = {"Service": "web", "Port": 80, **fields}
+        self.put(host, "catalog/register", {"Node": node_name(host), "Address": host, "Service": service})
+
+    def set_node_health(self, host: str, up: bool) -> None:
+        check = {"Name": "disk", "Status": PASSING if up else CRITICAL}
+        self.put(host, "catalog/register", {"Node": node_name(host), "Address": host, "Check": check})
+
     def node_names(self) -> list[str]:
         return [node["Node"] for node in self.get("catalog/nodes")]
 
@@ -148,31 +159,13 @@ def test_node_name_and_address_determine_each_other(host: str, name: str, addres
     assert (node_name(host), host_of_node(name)) == (name, address)
 
 
-@pytest.mark.parametrize("kind", ["http", "tcp", "grpc", "h2ping"])
-def test_every_spelling_of_a_loopback_target_needs_the_host(kind: str) -> None:
-    def needs(host: str) -> bool:
-        return needs_host(Check("c", kind=kind, target=f"http://u:p@{host}:80/" if kind == "http" else f"{host}:80"), A)
-
-    local = "localhost LocalHost. app.localhost ip6-localhost localhost.localdomain 127.0.0.1 127.8.0.1 127.1 0.0.0.0 0"
-    local += " 2130706433 0x7f.1 0177.0.0.1 [::1] [::] [::ffff:127.0.0.1] [0:0:0:0:0:0:0:1]"
-    assert [host for host in ("", *local.split()) if not needs(host)] == []
-    assert [host for host in (A, "localhost.example", "127.example", "1.127", "[2001:db8::1]") if needs(host)] == []
-
-
-def test_node_exists_only_while_it_has_a_service_or_check(cluster: Cluster) -> None:
+def test_node_exists_only_while_it_has_a_service(cluster: Cluster) -> None:
     assert cluster.node_names() == [*MEMBERS]
     members = [(one["Node"]["Address"], one["Checks"][0]["CheckID"]) for one in cluster.get("health/service/consul")]
     assert members == sorted((node.address, SERF_HEALTH) for node in cluster.nodes)
-    cluster.put(A, "agent/service/register", WEB)
-    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "30s"}, member=1)
-    cluster.put(
-        B, "agent/service/register", {"Name": "db", "Check": {"TTL": "9s", "DeregisterCriticalServiceAfter": "1m"}}
-    )
-    assert cluster.node_names() == [NODE_A, NODE_B, *MEMBERS]
-    cluster.put(A, "agent/service/deregister/web", member=1)
-    cluster.advance(62)
+    assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(A)).status == 204
     assert cluster.node_names() == [NODE_A, *MEMBERS]
-    cluster.put(A, "agent/check/deregister/disk")
+    assert cluster.send(A, "DELETE", "/eureka/apps/WEB/e1").status == 200
     assert cluster.node_names() == [*MEMBERS]
 
 
@@ -187,18 +180,18 @@ def test_member_that_leaves_wakes_blocking_queries(cluster: Cluster, path: str) 
 
 def test_critical_node_check_shows_in_every_api(cluster: Cluster) -> None:
     for host in (A, B):
-        cluster.put(host, "agent/service/register", WEB)
+        cluster.add_web(host)
     assert cluster.send(PROXY, "POST", "/eureka/apps/WEB", eureka_instance(B)).status == 204
     ids = [f"{NODE_A}:web", f"{NODE_B}:web", "e1"]
     assert (cluster.in_curator(), cluster.in_eureka()) == (ids, dict.fromkeys(ids, "UP"))
-    cluster.put(B, "agent/maintenance?enable=true")
+    cluster.set_node_health(B, False)
     assert (cluster.healthy(), cluster.in_curator()) == ([A], ids[:1])
     assert (
         cluster.in_eureka()
         == cluster.in_eureka("/eureka/apps/delta")
         == dict(zip(ids, ("UP", "DOWN", "DOWN"), strict=True))
     )
-    cluster.put(B, "agent/maintenance?enable=false")
+    cluster.set_node_health(B, True)
     assert (cluster.in_curator(), cluster.in_eureka()) == (ids, dict.fromkeys(ids, "UP"))
 
 
@@ -214,68 +207,26 @@ def test_eureka_id_is_one_instance_whichever_host_registers_it(cluster: Cluster)
     assert cluster.send(PROXY, "PUT", "/eureka/apps/WEB/e1", member=1).status == 200
 
 
-def test_an_alias_check_needs_an_agent(cluster: Cluster) -> None:
-    response = cluster.send(A, "PUT", "/v1/agent/check/register", {"Name": "c", "AliasService": "web"})
-    assert (response.status, b'is an alias, expected "quorate consul agent"' in response.body) == (400, True)
-
-
-def test_loopback_check_runs_only_on_its_host(cluster: Cluster) -> None:
-    host = cluster.nodes[0].machine.address
-    cluster.put("::1", "agent/service/register", WEB)
-    # The other member sees this client under the first member's address.
-    cluster.put(host, "agent/check/pass/service:web", member=1)
-    assert cluster.send("127.0.0.1", "PUT", "/v1/agent/check/pass/service:web", member=1).status == 500
-    cluster.put(
-        host, "agent/check/register", {"Name": "c", "TCP": "localhost:80", "Interval": "1s", "Timeout": "1s"}, member=1
-    )
-    cluster.advance(3)
-    assert cluster.get("agent/checks", host)["c"]["Output"].startswith("TCP connect localhost:80")
-    cluster.nodes[0].machine.end(True)
-    cluster.advance(15)
-    assert f"must run on {host}" in cluster.get("agent/checks", host)["c"]["Output"]
-
-
-def test_redirect_to_loopback_is_not_followed_for_another_host(cluster: Cluster) -> None:
-    redirect = Response(302, headers=(("Location", f"http://localhost:{APP_PORT}/"),))
-    machine = cluster.world.world.client_machine(50)
-    env = machine.start(Random(1))
-    env.listen("", APP_PORT, HttpServer(env, lambda request: redirect).accept)
-    check = {"Name": "c", "HTTP": f"http://{machine.address}:{APP_PORT}/", "Interval": "1s"}
-    cluster.put(machine.address, "agent/check/register", check)
-    cluster.advance(3)
-    assert "redirected to a loopback address" in cluster.get("agent/checks", machine.address)["c"]["Output"]
-
-
-def test_only_a_trusted_proxy_names_the_client(cluster: Cluster) -> None:
-    cluster.put(PROXY, "agent/service/register", WEB, **{"x-forwarded-for": f"{B}, {A}"})
-    cluster.put(B, "agent/service/deregister/web", **{"x-forwarded-for": A})
-    cluster.put(PROXY, "agent/service/register", WEB, **{"x-forwarded-for": "127.0.0.1"})
-    assert cluster.healthy() == [A, PROXY]
-    assert cluster.send(PROXY, "GET", "/v1/agent/services", **{"x-forwarded-for": "unknown"}).status == 400
-
-
 def test_members_leave_the_checks_of_a_node_with_an_agent_alone(cluster: Cluster) -> None:
     registry = cluster.registries[0]
     ttl = Check("ttl", status=PASSING, kind=TTL, ttl_ms=1000)
     tcp = Check("tcp", status=PASSING, kind=TCP, target=f"{A}:1", interval_ms=1000, timeout_ms=1000)
     node = Node("a", agent=True, checks=(ttl._replace(id=SERF_HEALTH), tcp._replace(id="node")))
     cluster.write(registry.change_node, "a", lambda before: node)
-    cluster.write(registry.register, Instance("web", "web", "a", checks=(ttl, tcp)))
+    cluster.write(register, registry, Instance("web", "web", "a", checks=(ttl, tcp)))
     cluster.advance(10)
     assert [check["CheckID"] for check in cluster.get("health/state/critical")] == [SERF_HEALTH]
 
 
 def test_node_checks_apply_to_a_hosts_services(cluster: Cluster) -> None:
-    cluster.put(A, "agent/service/register", WEB)
-    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "5m", "Status": PASSING})
-    changes = ["maintenance?enable=true", "maintenance?enable=false", "check/fail/disk", "check/pass/disk"]
-    for change, up in zip(changes, (False, True, False, True), strict=True):
+    cluster.add_web(A)
+    for up in (False, True, False, True):
         index = dict(cluster.send(A, "GET", "/v1/health/service/web", member=1).headers)["X-Consul-Index"]
         woken = cluster.start(A, "GET", f"/v1/health/service/web?passing&index={index}&wait=10m", member=1)
-        cluster.put(A, f"agent/{change}")
-        assert len(cluster.in_curator()) == up, change
-        assert [len(json.loads(one.body)) for one in woken] == [up], change
-        assert list(cluster.in_eureka("/eureka/apps").values()) == ["UP" if up else "DOWN"], change
+        cluster.set_node_health(A, up)
+        assert len(cluster.in_curator()) == up
+        assert [len(json.loads(one.body)) for one in woken] == [up]
+        assert list(cluster.in_eureka("/eureka/apps").values()) == ["UP" if up else "DOWN"]
 
 
 def test_eureka_instance_follows_its_address_to_another_node(cluster: Cluster) -> None:
@@ -283,8 +234,8 @@ def test_eureka_instance_follows_its_address_to_another_node(cluster: Cluster) -
     assert cluster.send(B, "POST", "/eureka/apps/WEB", eureka_instance(B, 3), member=1).status == 204
     # An older registration changes nothing, and the former host has no say any more.
     assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(A, 2)).status == 204
-    cluster.put(A, "agent/maintenance?enable=true")
-    cluster.put(A, "agent/service/deregister/e1")
+    cluster.set_node_health(A, False)
+    cluster.put(A, "catalog/deregister", {"Node": NODE_A, "ServiceID": "e1"})
     assert (cluster.healthy(), cluster.in_curator()) == ([B], ["e1"])
     assert cluster.send(A, "PUT", "/eureka/apps/WEB/e1/status?value=OUT_OF_SERVICE").status == 200
     assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(PROXY, 4)).status == 204
@@ -303,7 +254,7 @@ def test_simultaneous_eureka_registrations_never_list_an_id_twice(cluster: Clust
 
 
 def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Cluster) -> None:
-    cluster.put(A, "agent/service/register", WEB, member=1)
+    cluster.add_web(A)
     copy = cluster.get(f"/eureka/apps/WEB/{NODE_A}:web")
     headers = {"x-netflix-discovery-replication": "true"}
     assert cluster.send(PROXY, "POST", "/eureka/apps/WEB", copy, member=1, **headers).status == 204
@@ -317,24 +268,24 @@ def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkey
     monkeypatch.setattr(bridge, "_BATCH_INTERVAL", 20 * SECOND)
     registry, znodes = cluster.registries[0], cluster.znodes
 
-    def register(service: str) -> list[str]:
+    def register_ten(service: str) -> list[str]:
         for number in range(10):
-            cluster.write(registry.register, Instance(service, f"{service}{number}", NODE_A, A, 80))
+            cluster.write(register, registry, Instance(service, f"{service}{number}", NODE_A, A, 80))
         return [f"/services/{service}/{NODE_A}:{service}{number}" for number in range(10)]
 
     # This starts the interval.
-    register("first")
+    register_ten("first")
     cluster.advance(1)
     cluster.create_znode(
         "/services/db", b"", intern_acl((AclEntry(READ if meanwhile == "refusal" else ALL, "world", "anyone"),))
     )
-    db, web = register("db"), register("web")
+    db, web = register_ten("db"), register_ten("web")
     assert not any(path in znodes for path in db + web)
     if meanwhile == "foreign data":
         cluster.create_znode("/services/db/member_0", b"text")
     elif meanwhile == "maintenance":
         for instance in registry.catalog.instances("db"):
-            cluster.write(registry.override, instance.key, OUT_OF_SERVICE, "")
+            cluster.write(register, registry, instance._replace(override=OUT_OF_SERVICE))
     changes = znodes["/services/db"].pzxid
     cluster.advance(25)
     assert all(znodes[path].version == 1 and json.loads(znodes[path].data or b"")["port"] == 80 for path in web)
@@ -352,23 +303,23 @@ def test_new_curator_znode_is_not_held_back_when_another_goes(
     registry, znodes = cluster.registries[0], cluster.znodes
     # This starts the interval.
     for number in range(10):
-        cluster.write(registry.register, Instance("web", f"i{number}", NODE_A, A, 80))
+        cluster.write(register, registry, Instance("web", f"i{number}", NODE_A, A, 80))
     cluster.until(lambda: all(f"/services/web/{NODE_A}:i{number}" in znodes for number in range(10)))
     # ZooKeeper refuses the second name, so the batch fails.
     for id_ in ("new", "\ufffd"):
-        cluster.write(registry.register, Instance("web", id_, NODE_A, A, 80))
+        cluster.write(register, registry, Instance("web", id_, NODE_A, A, 80))
     cluster.write(registry.deregister, registry.catalog.instances("web")[0].key)
     cluster.advance(1)
     assert (f"/services/web/{NODE_A}:new" in znodes, f"/services/web/{NODE_A}:i0" in znodes) == (True, False)
 
 
 def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:
-    cluster.put(A, "agent/service/register", WEB)
+    cluster.add_web(A)
     cluster.advance(1)
     data = json.dumps({"name": "web", "id": "web", "address": B, "port": 80}).encode()
     cluster.create_znode("/services/web/web", data)
     assert cluster.in_curator() == [f"{NODE_A}:web", "web"]
     assert (cluster.healthy(), list(cluster.in_eureka())) == ([A, B], [f"{NODE_A}:web", "web"])
     # With the same address, they are one instance.
-    cluster.put(A, "agent/service/register", {**WEB, "Address": B})
+    cluster.add_web(A, Address=B)
     assert (cluster.in_curator(), cluster.healthy()) == (["web"], [A])

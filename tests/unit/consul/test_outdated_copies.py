@@ -33,7 +33,6 @@ def token(servers: VirtualServers, rules: str, sid: int = 1) -> dict[str, str]:
     ("method", "target", "body"),
     [
         ("PUT", "catalog/deregister?", {"Node": "n", "ServiceID": "web"}),
-        ("PUT", "agent/service/deregister/web?", None),
         ("PUT", "txn?", [{"Node": {"Verb": "get", "Node": {"Node": "n"}}}]),
         ("PUT", "session/destroy/00000000-0000-4000-8000-000000000001?", None),
         ("DELETE", "acl/token/00000000-0000-4000-8000-000000000001?", None),

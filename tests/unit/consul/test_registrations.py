@@ -46,12 +46,3 @@ def test_a_service_with_a_new_name_keeps_its_checks_and_their_sessions(servers: 
     assert checks(servers) == [("up", "b")]
     assert not servers.get("catalog/service/a")
     assert servers.get("session/list")
-
-
-@pytest.mark.parametrize(("query", "statuses"), [("", ["critical"]), ("?replace-existing-checks", [])])
-def test_so_does_that_of_a_host_without_an_agent(servers: VirtualServers, query: str, statuses: list[str]) -> None:
-    servers.put("agent/service/register", {"Name": "old", "Check": {"TTL": "2s", "Status": "passing"}})
-    servers.put(f"agent/service/register{query}", {"ID": "old", "Name": "new"})
-    servers.advance(3)
-    assert [check["Status"] for check in servers.get("health/checks/new")] == statuses
-    assert not servers.get("catalog/service/old")

@@ -142,13 +142,6 @@ def test_leader_timeout_starts_when_the_read_finds_no_leader(consul: VirtualCons
         ("GET", "/v1/connect/intentions", 501, "Quorate does not implement /v1/connect/intentions"),
         (
             "GET",
-            "/v1/health/state/any",
-            501,
-            "Quorate does not implement /v1/health/state/any: this node has no service registry:"
-            " its configuration lacks a table [registry]",
-        ),
-        (
-            "GET",
             "/v1/catalog/service/db?peer=east",
             400,
             'Bad request: Invalid query parameter: "peer" - Quorate has no cluster peering',

@@ -101,23 +101,3 @@ def test_server_whose_agent_has_not_joined_gets_no_session(servers: VirtualServe
     response = servers.request(1, "PUT", "/v1/session/create", node="node-1").response
     assert response is not None
     assert (response.status, response.body) == (500, b"Missing node registration")
-
-
-def test_agentless_session_outlives_the_services(servers: VirtualServers, caplog: pytest.LogCaptureFixture) -> None:
-    servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
-    servers.put("session/create", {"Name": "bound", "Checks": ["service:db"]})
-    servers.put("session/create", {"Name": "free"})
-    servers.put("agent/service/deregister/db")
-    servers.advance(2.5)
-    assert [session["Name"] for session in servers.get("session/list")] == ["free"]
-    assert caplog.text.count("has no agent") == 1
-
-
-def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualServers) -> None:
-    lock(servers, "a")
-    session = servers.put("session/create")["ID"]
-    for prefix in "az":
-        assert servers.put(f"kv/{prefix}/agentless?acquire={session}")
-    servers.put("catalog/deregister", {"Node": servers.get(f"session/info/{session}")[0]["Node"]}, 2)
-    servers.advance(0.1)
-    assert locked(servers) == {"a/a", "z/a"}

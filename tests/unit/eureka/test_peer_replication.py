@@ -4,6 +4,7 @@ import json
 
 from tests.support.virtual_servers import VirtualServers
 
+from lab.simulation.registry.instances import register
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.kv.backend import KvBackend
 from quorate.eureka.applications import Applications
@@ -12,6 +13,7 @@ from quorate.eureka.peers import Peers
 from quorate.eureka.settings import Peer
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
+from quorate.registry.state.records import Instance
 
 PORT = 8761
 
@@ -41,8 +43,10 @@ class Mixed(VirtualServers):
 
 def test_a_member_that_restarts_does_not_send_old_changes_again() -> None:
     with Mixed() as servers:
-        servers.put("agent/service/register", {"Name": "web"})
-        servers.put("agent/service/deregister/web")
+        # The member that accepts a registration owns the instance.
+        servers.world.enter(1, register, servers.registries[1], Instance("web", "web", "host"), lambda error: None)
+        servers.until(lambda: bool(servers.registries[1].catalog.instances("web")), "it is registered", 10)
+        servers.put("catalog/deregister", {"Node": "host", "ServiceID": "web"})
         servers.until(lambda: "Cancel" in servers.actions, "the cancellation arrives", 10)
         servers.advance(1)
         servers.actions.clear()

@@ -1,24 +1,26 @@
-"""The ``[registry.eureka]`` table of node.toml."""
+"""The ``eureka`` block of an agent's configuration."""
 
 import pytest
 
-from quorate.common.toml import Table
+from quorate.consul.config import load
 from quorate.errors import ConfigError
-from quorate.eureka.settings import Peer, load
+from quorate.eureka.settings import Peer, peer_of
+
+AGENT = ["-dev", "-bind=127.0.0.1"]
 
 
 def test_peer_urls_are_parsed() -> None:
-    texts = ["http://10.0.0.9:8761/eureka/", "http://me:a%40b@[::1]/eureka"]
-    settings = load(Table({"peers": texts, "self_preservation": True}, "registry.eureka", "node.toml"))
-    assert settings == (
-        [Peer("10.0.0.9", 8761, "/eureka/"), Peer("::1", 80, "/eureka/", "Basic bWU6YUBi")],
-        True,
-        "",
-    )
-    assert load(Table({}, "registry.eureka", "node.toml")) == ([], False, "")
+    block = 'eureka { peers = ["http://10.0.0.9:8761/eureka/", "http://me:a%40b@[::1]/eureka"] }'
+    peers = [peer_of(url) for url in load([*AGENT, f"-hcl={block}"]).eureka.peers]
+    assert peers == [Peer("10.0.0.9", 8761, "/eureka/"), Peer("::1", 80, "/eureka/", "Basic bWU6YUBi")]
 
 
 @pytest.mark.parametrize("text", ["10.0.0.9:8761", "https://10.0.0.9/eureka/", "http:///eureka/", "http://h:x/", ""])
 def test_invalid_peer_url_is_rejected(text: str) -> None:
-    with pytest.raises(ConfigError, match=r"registry\.eureka\.peers: expected .http://host:port/eureka/., found"):
-        load(Table({"peers": [text]}, "registry.eureka", "node.toml"))
+    with pytest.raises(ConfigError, match=r"eureka\.peers: expected .http://host:port/eureka/."):
+        load([*AGENT, f'-hcl=eureka {{ peers = ["{text}"] }}'])
+
+
+def test_invalid_listen_address_is_rejected() -> None:
+    with pytest.raises(ConfigError, match=r"eureka\.listen: expected .host:port."):
+        load([*AGENT, '-hcl=eureka { listen = "8761" }'])

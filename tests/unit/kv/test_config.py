@@ -63,17 +63,7 @@ def test_heartbeats_are_rare_only_if_the_timeouts_allow_it(tmp_path: Path, line:
         ("[kv]", "[kv]\nhistroy = 3", "kv.histroy is not known; the keys here are"),
         ("[kv]", "[kv]\nelection_timeout_ms = 100", "is too short for a heartbeat every 50 ms"),
         ('"10.0.0.2:8500"', '"10.0.0.2"', 'kv.members[1].http: expected "host:port"'),
-        (
-            "[kv]",
-            '[kv]\nconsul.session_ttl_min = "10"',
-            'kv.consul.session_ttl_min: expected a duration up to 24 hours, for example "10s"',
-        ),
-        (
-            "[kv]",
-            "[kv]\nconsul.kv_max_value_size = 2000000",
-            "kv.consul.kv_max_value_size: expected a number from 1 to 1048576",
-        ),
-        ("[kv]", "[kv]\nconsul.txn_max = 1", "kv.consul.txn_max is not known; the keys here are"),
+        ("[kv]", "[kv]\nconsul.txn_max = 1", "kv.consul is not known; the keys here are"),
         ("[node]", "[node", "invalid TOML"),
     ],
 )
@@ -85,13 +75,3 @@ def test_invalid_setting_names_file_and_key(old: str, new: str, message: str, tm
         load(str(path))
     assert str(raised.value).startswith(f"{path}: ")
     assert message in str(raised.value)
-
-
-def test_consul_settings_use_consul_names_and_defaults(tmp_path: Path) -> None:
-    path = tmp_path / "node.toml"
-    path.write_text(GOOD)
-    consul = load(str(path)).consul
-    assert (consul.session_ttl_min, consul.kv_max_value_size, consul.txn_max_req_len) == (10 * 10**9, 524288, 524288)
-    path.write_text(GOOD.replace("[kv]", '[kv]\nconsul = {session_ttl_min = "1m30s", kv_max_value_size = 1000000}'))
-    consul = load(str(path)).consul
-    assert (consul.session_ttl_min, consul.kv_max_value_size, consul.txn_max_req_len) == (90 * 10**9, 10**6, 10**6)

@@ -47,7 +47,7 @@ def test_an_emptied_ensemble_loses_only_the_instances_of_curators_clients(cluste
     server, ensemble = cluster.servers[0], cluster.ensemble
     assert ensemble is not None
     ensemble.kill()
-    server.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+    server.put("/v1/catalog/register", {"Node": "host", "Address": "10.0.0.5", "Service": {"Service": "web"}})
     ensemble.disk = ensemble.new_disk()
     ensemble.start()
     cluster.world.until(lambda: not server.registry.catalog.instances("db"), 90)

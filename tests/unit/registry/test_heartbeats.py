@@ -1,11 +1,12 @@
 """TTLs across changes of the leader, and the work that members take over. The clusters are simulated."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
+from lab.simulation.registry.instances import register
 from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.http.router import Endpoint, Router
@@ -15,13 +16,21 @@ from quorate.net.backlog import Backlog
 from quorate.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
 
 TTL_S = 10
+WEB = Instance("web", "web", "host", checks=(Check("ttl", status=PASSING, kind=TTL, ttl_ms=TTL_S * 1000),))
 
 
 @pytest.fixture
 def servers() -> Iterator[VirtualServers]:
     with VirtualServers() as servers:
-        servers.put("agent/service/register", {"Name": "web", "Check": {"TTL": f"{TTL_S}s", "Status": "passing"}})
+        write(servers, 1, register, servers.registries[1], WEB)
         yield servers
+
+
+def write(servers: VirtualServers, sid: int, call: Callable[..., None], *arguments: object) -> None:
+    errors: list[str] = []
+    servers.world.enter(sid, call, *arguments, errors.append)
+    servers.until(lambda: bool(errors), "the write ends")
+    assert errors == [""]
 
 
 def health(servers: VirtualServers, sid: int) -> str:
@@ -33,14 +42,14 @@ def test_a_heartbeat_changes_no_index(servers: VirtualServers) -> None:
     index = servers.request(1, "GET", "/v1/health/service/web").index
     for sid in MEMBERS * 2:
         servers.advance(TTL_S - 1)
-        servers.put("agent/check/pass/service:web", sid=sid)
+        write(servers, sid, servers.registries[sid].heartbeat, WEB.key, "ttl")
     assert servers.request(1, "GET", "/v1/health/service/web").index == index
 
 
 def test_a_new_leader_keeps_the_deadline_of_the_last_heartbeat(servers: VirtualServers) -> None:
     leader, follower = servers.leader, servers.followers[0]
     servers.advance(3)
-    servers.put("agent/check/pass/service:web", sid=leader)
+    write(servers, leader, servers.registries[leader].heartbeat, WEB.key, "ttl")
     deadline = servers.now + TTL_S
     servers.advance(3)
     servers.world.kill(leader, powered=True, reason="the test")
@@ -64,7 +73,7 @@ def test_nothing_expires_because_the_servers_had_no_leader(servers: VirtualServe
 def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: VirtualServers, fault: str) -> None:
     lease = Check("lease", status=PASSING, kind=TTL, ttl_ms=2000, remove_after_ms=0)
     instance = Instance("app", "app", "node", checks=(lease,))
-    servers.world.enter(1, servers.registries[1].register, instance, lambda error: None)
+    servers.world.enter(1, register, servers.registries[1], instance, lambda error: None)
     servers.advance(0.5)
     for sid in MEMBERS:
         if fault == "cut off":
@@ -78,7 +87,7 @@ def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: Vir
     catalog = servers.registries[servers.leader].catalog
     servers.advance(1)
     # The client has given this heartbeat up.
-    servers.world.enter(1, servers.registries[1].heartbeat, instance.key, "lease", PASSING, "", lambda error: None)
+    servers.world.enter(1, servers.registries[1].heartbeat, instance.key, "lease", lambda error: None)
     servers.advance(8)
     assert catalog.instances("app")
     servers.until(lambda: not catalog.instances("app"), "the lease expires", 4)
@@ -97,7 +106,7 @@ def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(s
 def test_a_pause_only_postpones_the_removal_of_a_critical_instance(servers: VirtualServers) -> None:
     check = Check("dead", status=CRITICAL, kind=TTL, ttl_ms=2000, remove_after_ms=8000)
     instance = Instance("app", "app", "node", checks=(check,))
-    servers.world.enter(1, servers.registries[1].register, instance, lambda error: None)
+    servers.world.enter(1, register, servers.registries[1], instance, lambda error: None)
     servers.advance(6)
     for sid in MEMBERS:
         servers.world.machines[sid].pause(servers.world.scheduler.now + 3 * SECOND)
@@ -114,12 +123,3 @@ def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServ
     servers.until(lambda: f"node-{follower}" not in alive, "it leaves", 10)
     servers.start(follower)
     servers.until(lambda: f"node-{follower}" in alive, "it returns", 10)
-
-
-@pytest.mark.slow
-def test_deferred_output_does_not_replace_that_of_a_later_status(servers: VirtualServers) -> None:
-    for note in ("first", "second"):
-        servers.put(f"agent/check/pass/service:web?note={note}")
-    servers.put("agent/check/fail/service:web?note=broken", sid=2)
-    servers.advance(301)
-    assert servers.get("health/checks/web")[0]["Output"] == "broken"

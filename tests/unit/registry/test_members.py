@@ -82,10 +82,3 @@ def test_the_records_of_a_failed_member_are_spread_over_the_others(records: list
 
 def test_without_live_members_no_record_has_an_owner() -> None:
     assert Members(Bench().replica, "a", dict).owner(Node("n", owner="a")) == ""
-
-
-@pytest.mark.parametrize(
-    ("host", "names"), [("10.0.0.1", ["a"]), ("127.0.0.1", ["b"]), ("2001:db8::1", ["c"]), ("10.0.0.9", [])]
-)
-def test_members_are_found_by_their_host(host: str, names: list[str]) -> None:
-    assert Leader().members.on_host(host) == names

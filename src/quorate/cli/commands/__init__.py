@@ -86,7 +86,7 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "run one Consul agent from its flags and configuration files",
             "consul agent -config-dir /etc/consul.d",
         ),
-        "serve": ("run one node of the key-value store and the registry from its node.toml", "serve node.toml"),
+        "serve": ("run one member of the key-value store from its node.toml", "serve node.toml"),
     },
     "operations": {
         "status": ("show the health and role of each member", "status", "status zk1:2181 zk2:2181 --wait 30"),

@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     delay.add_argument("member", metavar="MEMBER", help=_MEMBER_HELP)
     delay.add_argument("ms", metavar="MILLISECONDS", type=int)
     advance = faults.add_parser("advance", help="advance a service's clock (needs `quorate up --faults`)")
-    advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv or kafka")
+    advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv, consul or kafka")
     advance.add_argument("seconds", metavar="SECONDS", type=float)
     expire = faults.add_parser("expire", help="expire a ZooKeeper session now")
     expire.add_argument(

@@ -123,7 +123,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "deregister", parents=[common], help="remove an instance; status 1 if the ID is unknown"
     )
     deregister.add_argument("id", metavar="ID")
-    deregister.add_argument("--node", default="", help="the instance's node, if it is not this host's")
+    deregister.add_argument("--node", default="", help="the instance's node, if it is not the agent's own")
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -1,4 +1,4 @@
-"""``quorate serve FILE.toml``: runs one node in the foreground, with the services that the file configures."""
+"""``quorate serve FILE.toml``: runs one member of the key-value store in the foreground."""
 
 import argparse
 
@@ -8,7 +8,7 @@ from quorate.runtime.disk.secret_files import serve_privately
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE.toml", help="the node's configuration (docs/kv.md, docs/registry.md)")
+    parser.add_argument("file", metavar="FILE.toml", help="the node's configuration (docs/kv.md)")
     logs.add_argument(parser)
 
 
@@ -19,4 +19,4 @@ def run(arguments: argparse.Namespace) -> int:
     # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node.store import process
 
-    return process.run(config.kv, config.registry, config.access, config.hosts)
+    return process.run(config.kv, config.hosts)

@@ -198,6 +198,8 @@ def _sources(
         for name, access in endpoints.items()
         # The probes do not log in, so they would report the members of a secured service as unreachable.
         if name in SERVICES and not access.secret and access.tls is None
+        # An address from ``--consul`` may be that of a client agent, or of Consul itself, and neither has a status.
+        if name != "consul" or data_dir
     }
     sources = Sources(env, members, transactions=transactions, data_dir=data_dir, faults=faults)
     if one := endpoints.get("kafka"):
@@ -208,8 +210,7 @@ def _sources(
         sources.zookeeper = ZooKeeperClient(one.addresses, tls=one.tls, credentials=credentials, timeout=timeout)
     if one := endpoints.get("consul"):
         sources.consul = ConsulInspector(one.addresses, tls=one.tls, token=one.secret, timeout=timeout)
-        # Without ZooKeeper, `quorate up` serves Consul's keys but no services.
-        sources.catalog = sources.consul if not data_dir or "zookeeper" in endpoints else None
+        sources.catalog = sources.consul
     if one := endpoints.get("sentinel"):
         sources.sentinel = SentinelInspector(
             one.addresses, tls=one.tls, user=one.user, password=one.secret, timeout=timeout

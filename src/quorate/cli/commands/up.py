@@ -26,6 +26,7 @@ from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
 
 _DETACH_TIMEOUT = 2 * MINUTE
+_HTTP_HOSTS = "QUORATE_HTTP_HOSTS"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -135,10 +136,9 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
             check(SERVICES[name], folder.layout(name, 1, service_names))
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
-    if {"kv", "zookeeper"} <= {*service_names} and len(folder.ports["kv"]) == 2:
-        from quorate.node.store.registry import TWO_MEMBERS
-
-        sys.stderr.write(f"warning: {TWO_MEMBERS}\n")
+    if "consul" in service_names:
+        # The agents inherit this, and otherwise refuse requests for the advertised name.
+        os.environ[_HTTP_HOSTS] = f"{os.environ.get(_HTTP_HOSTS, '')} {options.host}"
     folder.write(service_names)
     sys.stderr.write(record_protections(folder.path, options, service_names))
     children = _children(folder, service_names, arguments.log_level)
@@ -229,7 +229,7 @@ def _child(folder: DataFolder, service: Service, number: int, log_level: str, pr
     for key in service.endpoints.values():
         page = page.replace(f"//{HOST}:{ports[key]}/", f"//{host}:{ports[key]}/")
     if not program:
-        command = [sys.executable, *service.command, file, "--log-level", log_level]
+        command = [sys.executable, *service.command, file, "--log-level", service.log_levels.get(log_level, log_level)]
         return Child(
             name, address, page, command, log, ports=ports, no_clock_advance_reason=service.no_clock_advance_reason
         )

@@ -6,8 +6,8 @@ A member imports it only in a cluster that was started with ``--faults``.
 
 from typing import Final
 
-SERVICES: Final = {"kafka": "kafka", "zookeeper": "zookeeper", "consul": "kv", "kv": "kv"}
-"""The services that rules can name, each with the service of ``quorate up`` whose members serve it."""
+SERVICES: Final = ("kafka", "zookeeper", "consul", "kv")
+"""The services that rules can name."""
 ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "crash")
 SELECTORS: Final = ("topic", "group", "path", "key")
 FIELDS: Final = ("service", "action", "operation", *SELECTORS, "skip", "times", "error", "ms", "after_commit")

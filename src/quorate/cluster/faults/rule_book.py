@@ -23,7 +23,7 @@ class RuleBook:
     def __init__(self, folder: str, services: Iterable[str]) -> None:
         self._folder = folder
         running = set(services)
-        self._services = [name for name, members in SERVICES.items() if members in running]
+        self._services = [name for name in SERVICES if name in running]
         self._last_id = 0
         self._rules: dict[int, Rule] = {}
         self._ended: dict[int, int] = {}
@@ -69,7 +69,7 @@ class RuleBook:
 
     def active(self, service: str) -> list[Rule]:
         """Return the rules for the members of a service of ``quorate up``."""
-        return [one for one in self._rules.values() if SERVICES[one.service] == service and one.id not in self._ended]
+        return [one for one in self._rules.values() if one.service == service and one.id not in self._ended]
 
     def describe(self) -> list[dict[str, Any]]:
         return [self._describe(rule) for rule in self._rules.values()]

@@ -4,14 +4,14 @@ A service that is added here is started, supervised and probed like the others. 
 imports no server code, so that a cluster starts quickly.
 """
 
-from quorate.cluster.services import kafka, kv, redis, sentinel, zookeeper
+from quorate.cluster.services import consul, kafka, kv, redis, sentinel, zookeeper
 from quorate.cluster.services.table import HOST, ClusterOptions, MemberLayout, Service, StatusProbe
 
 SERVICES: dict[str, Service] = {
-    row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)
+    module.SERVICE.name: module.SERVICE for module in (zookeeper, kv, consul, sentinel, redis, kafka)
 }
 """The services by name, in the order in which they are started and shown."""
-ALIASES = {"registry": "kv", "consul": "kv", "eureka": "kv"}
-"""The other names of services. The store's members also run the registry, which keeps its data in ZooKeeper."""
+ALIASES = {"registry": "consul", "eureka": "consul"}
+"""The other names of services."""
 
 __all__ = ["ALIASES", "HOST", "SERVICES", "ClusterOptions", "MemberLayout", "Service", "StatusProbe"]

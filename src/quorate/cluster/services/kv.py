@@ -1,4 +1,4 @@
-"""The service table entry for the key-value store. Its members also serve Consul's API and the registry."""
+"""The service table entry for the key-value store."""
 
 import json
 import os
@@ -7,7 +7,6 @@ from functools import partial
 from struct import Struct
 
 from quorate.cluster.services.table import (
-    ADMIN,
     AUTHORITY,
     CERTIFICATE,
     HEADER,
@@ -29,7 +28,7 @@ _LENGTH = Struct(">I")
 _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
 """An encoded STATUS request. Importing ``kv.protocol.wire`` would slow the command down."""
 _HEAD = 9
-_TABLES = ("node", "registry", "acl", "tls", "page")
+_TABLES = ("node", "tls")
 """The top-level tables besides ``[kv]``, to which all other keys of ``--set`` belong."""
 
 
@@ -42,21 +41,9 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "kv.cluster_key": os.path.relpath(layout.key, layout.folder),
         # Snapshots have the ports of an earlier start.
         "kv.override_addresses": True,
-        # Consul's default, so that a client that leaks connections also fails here.
-        "kv.consul.http_max_conns_per_client": 200,
     }
     if options.bind != options.host:
-        values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
-    if "zookeeper" in layout.started:
-        if "eureka" in layout.ports:
-            values["registry.eureka.listen"] = f"{options.bind}:{layout.ports['eureka']}"
-        ensemble = layout.platform["zookeeper"]
-        values["registry.ensemble"] = ",".join(f"{options.local_host}:{ports['client']}" for ports in ensemble)
-        for name, members in layout.platform.items():
-            # The page does not log in to other services.
-            if name in layout.started and name not in options.security:
-                shown = (f"{options.local_host}:{next(iter(ports.values()))}" for ports in members)
-                values[f"page.{name}"] = ",".join(shown)
+        values["kv.listen.client"] = f"{options.bind}:{layout.ports['client']}"
     values |= _security_settings(layout)
     texts = {key: json.dumps(value, ensure_ascii=False) for key, value in values.items()}
     for key, value in options.settings.get("kv", {}).items():
@@ -73,7 +60,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
             f"id = {number}",
             f'peer = "{HOST}:{ports["peer"]}"',
             f'client = "{options.host}:{ports["client"]}"',
-            f'http = "{options.host}:{ports["http"]}"',
+            f'http = "{HOST}:{ports["http"]}"',
         ]
     return {**layout.tls_files("kv"), _FILE: "\n".join(lines) + "\n"}
 
@@ -84,12 +71,6 @@ def _security_settings(layout: MemberLayout) -> dict[str, str]:
     if security.tls:
         settings |= {"tls.certificate": CERTIFICATE, "tls.key": PRIVATE_KEY, "tls.authority": AUTHORITY}
         settings["tls.client_certificates"] = "required" if security.mutual else "none"
-    if security.password:
-        settings |= {"acl.default_policy": "deny", "acl.tokens.initial_management": security.password}
-    if "zookeeper" not in layout.started:
-        return settings
-    if password := layout.security("zookeeper").password:
-        settings["registry.credentials"] = f"sasl:{ADMIN}:{password}"
     return settings
 
 
@@ -105,7 +86,7 @@ def _toml_value(text: str) -> str:
 
 
 def _page(ports: Mapping[str, int]) -> str:
-    return f"http://{HOST}:{ports['http']}/"
+    return f"http://{HOST}:{ports['http']}{_PATH}"
 
 
 def _is_complete(response: bytes) -> bool:
@@ -139,8 +120,8 @@ SERVICE = Service(
     command=("-m", "quorate", "serve"),
     file=_FILE,
     files=_files,
-    ports={"client": 40, "peer": 50, "http": 60},
-    endpoints={"kv": "client", "consul": "http", "eureka": "http"},
+    ports={"client": 40, "peer": 50, "http": 45},
+    endpoints={"kv": "client"},
     page=_page,
     columns=("applied", "build"),
     probes=(
@@ -149,8 +130,7 @@ SERVICE = Service(
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
-    managed=r"node\.(id|data_dir)|cluster(_key)?|join|override_addresses|(members|listen)(\..*)?"
-    r"|registry\.(ensemble|eureka\.listen)",
-    credentials=lambda layout: layout.credentials("kv", token=layout.security("kv").password),
+    managed=r"node\.(id|data_dir)|cluster(_key)?|join|override_addresses|(members|listen)(\..*)?",
+    credentials=lambda layout: layout.credentials("kv"),
     measure=LagMeasure("entries", _progress),
 )

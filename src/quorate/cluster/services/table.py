@@ -166,7 +166,7 @@ class Service(NamedTuple):
     files: Callable[[MemberLayout], Mapping[str, str]]
     """Returns the content of a member's configuration files by name. ``file`` is one of them."""
     ports: Mapping[str, int]
-    """The offset from ``--port-base`` of each of the first member's ports, by name. Offsets are ten apart."""
+    """The offset from ``--port-base`` of each of the first member's ports, by name. They are at least 5 apart."""
     endpoints: Mapping[str, str]
     """The lines that ``quorate up`` prints, mapping each line's label to a port name."""
     page: Callable[[Mapping[str, int]], str]
@@ -187,6 +187,8 @@ class Service(NamedTuple):
     The executable's only argument is the path of ``file``. Such a member cannot report its role, so it is polled with
     ``probes``. If this raises UsageError, the other services are started without this one.
     """
+    log_levels: Mapping[str, str] = {}
+    """The server's names for the values of ``--log-level``, where they differ."""
     no_clock_advance_reason: str = ""
     """The reason why tests cannot advance this service's clock, or empty if they can."""
     pause: float = 0.0

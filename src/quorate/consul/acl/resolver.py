@@ -1,19 +1,8 @@
 """Resolves the token of a request to an ``Authorizer``, like Consul's ``ACLResolver``.
 
 A Consul client sends its token in ``X-Consul-Token``, ``Authorization: Bearer`` or ``?token=``. A Eureka client or a
-browser sends it as the password of HTTP basic authentication, with any user name. Static tokens and their rules are in
-the ``[acl]`` table of node.toml, which must be the same on all nodes::
-
-    [acl]
-    default_policy = "deny"             # applies where no rule matches; or "allow"
-
-    [acl.tokens]
-    initial_management = "secret"       # allows everything
-    default = "other"                   # the token of clients that send none
-
-    [acl.tokens.web]                    # the name is for logs and operators
-    secret = "other"
-    rules = 'service_prefix "" { policy = "read" }'   # see ``rules``
+browser sends it as the password of HTTP basic authentication, with any user name. The only static token is
+``acl.tokens.initial_management``, from the servers' configuration.
 """
 
 import binascii
@@ -24,10 +13,8 @@ from math import inf
 from typing import Final
 from uuid import UUID
 
-from quorate.common.toml import Table
-from quorate.consul.acl.rules import READ, WRITE, Rules, parse
+from quorate.consul.acl.rules import READ, WRITE, Rules
 from quorate.consul.errors import HttpError
-from quorate.errors import ConfigError
 from quorate.net.http.message import Pending, Request, Response, Router
 
 HEADER: Final = "X-Consul-Token"
@@ -41,8 +28,6 @@ _ANONYMOUS_LACKS: Final = (
     ": anonymous token lacks permission 'acl:{}'."
     " The anonymous token is used implicitly when a request does not specify a token."
 )
-_DEFAULT: Final = "default"
-_POLICIES: Final = ("allow", "deny")
 _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 
 
@@ -156,7 +141,7 @@ class AclResolver:
         return found
 
     def is_static(self, secret: str) -> bool:
-        """Return whether node.toml defines the token."""
+        """Return whether the configuration defines the token."""
         return secret in self._known
 
     def protect(self, router: Router, enough: Callable[[Authorizer], bool] = lambda authorizer: True) -> Router:
@@ -194,40 +179,3 @@ def token_of(request: Request) -> str:
     elif kind.lower() != "bearer":
         value = ""
     return request.argument("token") or request.headers.get(HEADER.lower()) or value.strip()
-
-
-def load(table: Table) -> AclResolver:
-    """Parse the ``[acl]`` table. Raises ConfigError, which names the file and the key."""
-    allowed = table.one_of("default_policy", _POLICIES, "deny") == "allow"
-    tokens = table.table("tokens")
-    table.reject_unknown_keys()
-    management = _secret(tokens, MANAGEMENT)
-    found = {management: Authorizer(MANAGEMENT, management)}
-    default = _secret(tokens, _DEFAULT) if tokens.has(_DEFAULT) else ""
-    for name in tokens.names():
-        if name in (MANAGEMENT, _DEFAULT):
-            continue
-        token = tokens.table(name)
-        secret = _secret(token, "secret")
-        if secret in found:
-            raise ConfigError(f"{token.key('secret')}: {found[secret].name} has the same secret", table.file)
-        try:
-            text = token.text("rules")
-            rules = parse(text, strict=True)
-        except ValueError as error:
-            raise ConfigError(f"{token.key('rules')}: {error}", table.file) from None
-        token.reject_unknown_keys()
-        found[secret] = Authorizer(name, secret, Rules(rules, allowed), text)
-    if default and default not in found:
-        # The message omits the value, because it is a secret.
-        raise ConfigError(f"{tokens.key(_DEFAULT)}: expected the secret of another token", table.file)
-    anonymous = found[default] if default else Authorizer("anonymous", "", Rules([], allowed))
-    return AclResolver(found, anonymous, allowed)
-
-
-def _secret(table: Table, key: str) -> str:
-    """Return the secret at ``key``. Raises ConfigError."""
-    found = table.text(key)
-    if not (found.isascii() and found.isprintable() and found.strip() == found):
-        raise ConfigError(f"{table.key(key)}: expected a string of printable ASCII characters", table.file)
-    return found

@@ -73,7 +73,7 @@ class LocalAgent:
         journal.commit(lambda error: None)
         durable = partial(_commit_if_not_found, journal)
         own = {
-            **agent_endpoints(env, lambda request: self.state, write=durable, output_max=config.check_output_max_size),
+            **agent_endpoints(env, self.state, write=durable, output_max=config.check_output_max_size),
             "/v1/agent/self": Endpoint("GET", self._describe),
             "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
         }
@@ -119,6 +119,11 @@ class LocalAgent:
         self._tokens.reload(config)
         self._tokens_changed()
 
+    def age(self, duration: int) -> None:
+        """Move the deadlines of the checks ``duration`` nanoseconds earlier, because a test has advanced the clock."""
+        self._health.age(duration)
+        self.state.age(duration)
+
     def _tokens_changed(self) -> None:
         self.config = self._tokens.config
         self.state.file_token = self.config.acl.config_file_service_registration_token
@@ -163,6 +168,7 @@ class LocalAgent:
                     },
                 },
                 "Meta": self.state.node().meta,
+                "xDS": {"SupportedProxies": {}},
             }
         )
 

@@ -36,6 +36,10 @@ class LocalHealth:
         self._runner.stop()
         self._removals.clear()
 
+    def age(self, duration: int) -> None:
+        """Move the deadlines of critical services ``duration`` nanoseconds earlier."""
+        self._removals.age(duration)
+
     def _report(self, key: Key, id_: str, status: str, output: str) -> None:
         self._state.report(id_, status, output)
 

@@ -241,6 +241,10 @@ class LocalState:
             last = found.check.output
             self.report(id_, CRITICAL, f"{_EXPIRED} (last output before timeout follows): {last}" if last else _EXPIRED)
 
+    def age(self, duration: int) -> None:
+        """Move the ends of the TTLs ``duration`` nanoseconds earlier."""
+        self._ttls.age(duration)
+
     def stop(self) -> None:
         """Stop the TTL timers."""
         self._ttls.clear()

@@ -7,7 +7,5 @@
 ``backend``, ``blocking_queries``, ``topics``, ``response_cache``
     ID lookup, reads and writes, and caching.
 
-A client without an agent may send ``/v1/agent`` requests to any member. They apply to the node of its address.
-
 Source: the behavior of Consul 1.8.7, and the requests of newer clients.
 """

@@ -1,24 +1,20 @@
 """Adapts the registry for Consul's endpoints: finds nodes, services and checks, and caches responses."""
 
 import json
-from collections.abc import Callable, Sequence
-from functools import lru_cache
-from ipaddress import IPv4Network, IPv6Network, ip_address
+from collections.abc import Callable
 from typing import TypeVar
 
-from quorate.common.address import is_address, is_loopback, names_this_machine
 from quorate.common.environment import Environment
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import HttpError
 from quorate.consul.http.body_cache import BodyCache
-from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
-from quorate.registry.state.hosts import canonical_host, derived_node, node_name
+from quorate.registry.state.hosts import derived_node
 from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
 from quorate.registry.state.replica import Plan
 
@@ -35,8 +31,6 @@ _MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive a
 
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
-
-_is_loopback = lru_cache(4096)(is_loopback)
 
 
 def _port(address: str) -> int:
@@ -55,33 +49,24 @@ def _index(index: dict[_Key, dict[_Value, None]], key: _Key, value: _Value, pres
 
 
 class CatalogBackend:
-    """The registry with the indexes and caches that Consul's endpoints need.
-
-    ``address`` is the "host:port" at which clients reach this member over HTTP. Requests from ``trusted_proxies`` name
-    their client in ``X-Forwarded-For``.
-    """
+    """The registry with the indexes and caches that Consul's endpoints need."""
 
     def __init__(
         self,
         env: Environment,
         registry: Registry,
-        address: str,
         backlog: Backlog,
         datacenter: str = DEFAULT_DATACENTER,
-        trusted_proxies: Sequence[IPv4Network | IPv6Network] = (),
     ) -> None:
         self.datacenter = datacenter
         self.env = env
         self.registry = registry
         self.catalog = registry.catalog
-        self.address = address
-        self.host = address.rpartition(":")[0].strip("[]")
         self.backlog = backlog
         self.server_port: Callable[[str], int] = lambda member: 0
-        """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
+        """Returns a member's ``ports.server`` for the service "consul", or 0 if it is unknown."""
         self.server_agents: dict[str, int] = {}
         """The agent port of each node whose agent is a server, alive or failed. ``rpc.membership`` keeps it."""
-        self._trusted_proxies = trusted_proxies
         self._names: dict[str, dict[str, None]] = {}
         """Service names by their lower-case form, because Consul ignores case."""
         self._node_names: dict[str, dict[str, None]] = {}
@@ -144,7 +129,7 @@ class CatalogBackend:
         return Instance(CONSUL_SERVICE, CONSUL_SERVICE, member, port=port, meta={"version": VERSION}, source=SOURCE)
 
     def _member_node(self, name: str) -> Node:
-        """Return a live member's node. Unless the member's process is also an agent, the node needs no record."""
+        """Return a live member's node. It has no record until the member's agent has joined."""
         host = self.registry.members.alive[name].rpartition(":")[0].strip("[]")
         node = self.catalog.nodes().get(name)
         if node is None or not node.created:
@@ -173,34 +158,6 @@ class CatalogBackend:
         """Return the node whose address and checks apply to the instance."""
         is_member = instance.node in self.registry.members.alive
         return self._member_node(instance.node) if is_member else self.catalog.node_of(instance)
-
-    def client_host(self, request: Request) -> str:
-        """Return the address of the client's host.
-
-        A loopback client is on this member's host, so it has the address under which the other members see it. If the
-        member's own address is loopback, all members share one machine, and the client's address stays as it is.
-        """
-        host = canonical_host(request.peer[0])
-        if self._trusted_proxies:
-            # Each proxy appends its client's address. Entries before that of the first untrusted one may be forged.
-            forwarded = request.headers.get("x-forwarded-for", "").replace(",", " ").split()
-            while forwarded and any(ip_address(host) in network for network in self._trusted_proxies):
-                forwarded_host = forwarded.pop()
-                if not is_address(forwarded_host):
-                    raise HttpError(400, f"Invalid X-Forwarded-For from the proxy {host}: expected IP addresses")
-                if names_this_machine(forwarded_host) and not _is_loopback(host):
-                    # The client is on the proxy's host.
-                    break
-                host = canonical_host(forwarded_host)
-        own = canonical_host(self.host)
-        return own if _is_loopback(host) and not _is_loopback(own) else host
-
-    def node_of_request(self, request: Request) -> str:
-        """Return the name of the caller's node: the one that a forwarding agent names, or else the client address's.
-
-        The node of an address is in the catalog only while it has a service or a check. Raises HttpError.
-        """
-        return request.headers.get(NODE_HEADER) or node_name(self.client_host(request))
 
     # ---- reads
 

@@ -7,8 +7,9 @@ import re
 from collections.abc import Collection, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
+from urllib.parse import urlsplit
 
-from quorate.common.address import is_host_port
+from quorate.common.address import is_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.consul import hcl
 from quorate.consul.config import sockaddr
@@ -18,6 +19,7 @@ from quorate.consul.config.model import (
     AclConfig,
     AgentConfig,
     Definition,
+    EurekaConfig,
     HttpConfig,
     Limits,
     LogConfig,
@@ -117,6 +119,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         discard_check_output=get("discard_check_output", default=False),
         enable_agent_tls_for_checks=get("enable_agent_tls_for_checks", default=False),
         session_ttl_min=_in_range(settings, "session_ttl_min", 0, 0, most=24 * 3600) or _DEFAULT.session_ttl_min,
+        raft_multiplier=_in_range(settings, "performance.raft_multiplier", 1, _DEFAULT.raft_multiplier, most=10),
         rpc_hold_timeout=_in_range(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
         acl=_acl(settings, datacenter),
         https_tls=_tls(settings, "https"),
@@ -125,6 +128,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         http=_http(settings),
         limits=_limits(settings),
         zookeeper=_zookeeper(settings, server),
+        eureka=_eureka(settings, server),
         log_level=_LOG_LEVELS[_choice(settings, ["log_level"], _LOG_LEVELS, "debug" if settings.dev else "info")],
         log=_log(settings),
         pid_file=get("pid_file"),
@@ -254,11 +258,13 @@ def _limits(settings: Settings) -> Limits:
 
 
 def _zookeeper(settings: Settings, server: bool) -> ZooKeeperConfig:
-    config = ZooKeeperConfig(*(settings.get(f"zookeeper.{name}") for name in ZooKeeperConfig._fields))
+    defaults = _DEFAULT.zookeeper._asdict().items()
+    config = ZooKeeperConfig(*(settings.get(f"zookeeper.{name}", default=default) for name, default in defaults))
     for name, is_valid, expected in (
         ("ensemble", all(is_host_port(part.strip()) for part in config.ensemble.split(",")), '"host:port,host:port"'),
         ("credentials", all(config.credentials.partition(":")), '"name:password"'),
         ("curator_path", re.fullmatch(r"off|(/[^/]+)+", config.curator_path), '"off" or a path such as "/services"'),
+        ("spring", True, ""),
     ):
         value = settings.find(f"zookeeper.{name}")
         if value is None or not value.value:
@@ -268,6 +274,32 @@ def _zookeeper(settings: Settings, server: bool) -> ZooKeeperConfig:
         if not (server and config.ensemble):
             settings.warn(value, "no effect: only a server with zookeeper.ensemble uses it")
     return config
+
+
+def _eureka(settings: Settings, server: bool) -> EurekaConfig:
+    listen, peers = settings.get("eureka.listen"), settings.get("eureka.peers", default=())
+    if listen and not is_host_port(listen):
+        raise settings.values["eureka.listen"].error(f'expected "host:port", found {listen!r}')
+    for peer in peers:
+        if not _is_http_url(peer.value):
+            # The message omits the value, which may have a password.
+            raise peer.error('expected "http://host:port/eureka/"')
+    for key in ("eureka.peers", "eureka.self_preservation"):
+        if settings.get(key) and not server:
+            settings.warn(settings.values[key], "no effect: only a server uses it")
+    return EurekaConfig(
+        split_host_port(listen) if listen else None,
+        tuple(peer.value for peer in peers),
+        settings.get("eureka.self_preservation", default=False),
+    )
+
+
+def _is_http_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return url.scheme == "http" and bool(url.hostname) and url.port != 0 and not (url.query or url.fragment)
+    except ValueError:
+        return False
 
 
 def _log(settings: Settings) -> LogConfig:

@@ -70,24 +70,25 @@ _CARRIED_OUT: Final = _keys({
         acl.tokens.config_file_service_registration acl.tokens.dns
         ca_file ca_path cert_file key_file tls_min_version
         {_each(_TLS, "ca_file ca_path cert_file key_file tls_min_version")}
-        {_each("zookeeper", "ensemble credentials curator_path")}""",
+        {_each("zookeeper", "ensemble credentials curator_path")} eureka.listen""",
     BOOL: f"""
         server bootstrap leave_on_terminate skip_leave_on_interrupt acl.enabled acl.enable_token_persistence
         enable_script_checks enable_local_script_checks discard_check_output enable_agent_tls_for_checks
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
-        disable_keyring_file autopilot.cleanup_dead_servers
+        disable_keyring_file autopilot.cleanup_dead_servers zookeeper.spring eureka.self_preservation
         log_json enable_syslog {_each("dns_config", "only_passing enable_truncate enable_additional_node_meta_txt")}""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}
         log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit autopilot.min_quorum
-        {_each("dns_config.soa", "refresh retry expire min_ttl")}
+        {_each("dns_config.soa", "refresh retry expire min_ttl")} performance.raft_multiplier
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
         retry_interval check_update_interval session_ttl_min acl_ttl acl.token_ttl performance.rpc_hold_timeout
         reconnect_timeout log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout""",
-    STRINGS: "start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from",
+    STRINGS: """
+        start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from eureka.peers""",
     MAP: "node_meta tagged_addresses dns_config.service_ttl http_config.response_headers",
     BLOCK: "service check",
     BLOCKS: "services checks watches",
@@ -106,9 +107,7 @@ _WARNED: Final = {
     **_keys({
         STRING: "autopilot.redundancy_zone_tag autopilot.upgrade_version_tag",
         BOOL: "autopilot.disable_upgrade_migration",
-        INT: """
-            raft_protocol raft_snapshot_threshold raft_trailing_logs performance.raft_multiplier
-            autopilot.max_trailing_logs""",
+        INT: "raft_protocol raft_snapshot_threshold raft_trailing_logs autopilot.max_trailing_logs",
         DURATION: """
             raft_snapshot_interval autopilot.last_contact_threshold autopilot.server_stabilization_time
             performance.leave_drain_time server_rejoin_age_max""",

@@ -148,9 +148,22 @@ class ZooKeeperConfig(NamedTuple):
     ensemble: str = ""
     """The connection string of the ensemble of Curator's clients. It turns the bridge on."""
     credentials: str = ""
-    """As ``credentials`` in ``[registry]``: ``name:password``, ``sasl:name:password``, or empty."""
+    """The login for the ensemble: ``name:password``, ``sasl:name:password``, or empty."""
     curator_path: str = ""
     """The path under which Curator's clients find services. Empty selects the registry's default; ``off`` none."""
+    spring: bool = False
+    """Whether the bridge publishes metadata, in a form that only Spring Cloud's clients can read."""
+
+
+class EurekaConfig(NamedTuple):
+    """The ``eureka`` block, which Consul does not have."""
+
+    listen: Address | None = None
+    """A further address of the HTTP API, so that Eureka's clients can keep their port. It has TLS if HTTPS is on."""
+    peers: tuple[str, ...] = ()
+    """The URLs of Netflix Eureka servers that treat the servers as their peers."""
+    self_preservation: bool = False
+    """Whether the servers evict no lease while more than 15 % are overdue."""
 
 
 class AgentConfig(NamedTuple):
@@ -220,6 +233,8 @@ class AgentConfig(NamedTuple):
     """Whether checks use the agent's authority and certificate."""
 
     session_ttl_min: float = 10.0
+    raft_multiplier: int = 1
+    """The factor for a server's election timeout, from 1 to 10. Consul's default is 5."""
     rpc_hold_timeout: float = 7.0
     """The time for which a forwarded request is retried while there is no server or no leader."""
     acl: AclConfig = AclConfig()
@@ -230,6 +245,7 @@ class AgentConfig(NamedTuple):
     http: HttpConfig = HttpConfig()
     limits: Limits = Limits()
     zookeeper: ZooKeeperConfig = ZooKeeperConfig()
+    eureka: EurekaConfig = EurekaConfig()
 
     log_level: str = "info"
     """One of ``debug``, ``info``, ``warning`` and ``error``."""

@@ -1,12 +1,11 @@
 """The settings of the DNS interface, with Consul's names and defaults.
 
-In ``[registry]`` of node.toml, and at the top level of an agent's configuration, they are::
+An agent sends them to a server with each query, in the form of its configuration::
 
     domain = "consul"
     alt_domain = "example.internal"     # a second domain with the same names
-    recursors = ["10.0.0.2"]            # the servers that resolve all other names; the default port is 53
 
-    [registry.dns_config]
+    [dns_config]
     node_ttl = "0s"
     service_ttl = { "*" = "5s", web = "30s" }   # a name that ends in * is a prefix; the longest match wins
     only_passing = false                # true also omits instances with a warning
@@ -14,7 +13,6 @@ In ``[registry]`` of node.toml, and at the top level of an agent's configuration
     a_record_limit = 0                  # the most A or AAAA records in a response; 0 is no limit
     udp_answer_limit = 3                # the most records in a response of 512 bytes, up to 8
     enable_additional_node_meta_txt = true
-    recursor_timeout = "2s"
     soa = { refresh = 3600, retry = 600, expire = 86400, min_ttl = 0 }
 """
 

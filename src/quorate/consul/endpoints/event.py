@@ -15,7 +15,7 @@ from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import CatalogQuery
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
-from quorate.consul.http.parameters import NODE_HEADER
+from quorate.consul.http.parameters import NODE_HEADER, node_of_request
 from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.net.http.message import Pending, Request
 from quorate.registry.registry import Transaction
@@ -90,7 +90,7 @@ class EventEndpoints:
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/event/list``. The index identifies the last event that is listed."""
-        name, caller = request.argument("name"), self._backend.node_of_request(request)
+        name, caller = request.argument("name"), node_of_request(request)
 
         def is_recipient(event: dict[str, Any]) -> bool:
             recipients, node = event[_RECIPIENTS], self._backend.catalog.nodes().get(caller)

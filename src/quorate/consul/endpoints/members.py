@@ -1,8 +1,7 @@
 """The server's side of ``protocol``, and the membership endpoints of Consul's API.
 
-On the agent port, membership needs no ACL token, just as gossip needs none in Consul: ``encrypt`` or TLS protects that
-port, and an agent's secret protects its node. On any other port, membership also needs ``node:write``. Everything else
-that an agent writes is authorized item by item.
+Membership needs no ACL token, just as gossip needs none in Consul: ``encrypt`` or TLS protects the agent port, and an
+agent's secret protects its node. Everything else that an agent writes is authorized item by item.
 """
 
 import json
@@ -16,7 +15,7 @@ from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.parameters import BOOLEANS, has
+from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import Endpoint, after_barrier
 from quorate.consul.rpc import protocol
@@ -56,7 +55,7 @@ class AgentEndpoints:
         self._backend = backend
         self._registry = backend.registry
         self._access = access
-        self._handlers: dict[str, Callable[[Request, dict[str, Any], bool], Response | Pending]] = {
+        self._handlers: dict[str, Callable[[Request, dict[str, Any]], Response | Pending]] = {
             protocol.HEARTBEAT: self._heartbeat,
             protocol.INVENTORY: self._inventory,
             protocol.SYNC: self._sync,
@@ -68,12 +67,11 @@ class AgentEndpoints:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints for Consul's router. The entry for ``protocol.PREFIX`` sets the body limit."""
         return {
-            "/v1/agent/members": Endpoint("GET", self._list_members, barrier=True),
             "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, barrier=True),
             protocol.PREFIX: Endpoint("POST", lambda request, rest: self.route(request), _BODY_MAX, public=True),
         }
 
-    def route(self, request: Request, agent_port: bool = False) -> Response | Pending:
+    def route(self, request: Request) -> Response | Pending:
         """Handle a request whose path starts with ``protocol.PREFIX``."""
         handler = self._handlers.get(request.path)
         if handler is None or request.method != "POST":
@@ -81,27 +79,23 @@ class AgentEndpoints:
         barrier = self._registry.barrier
 
         def handle() -> Response | Pending:
-            return handler(request, _typed(_decode(request.body), dict), agent_port)
+            return handler(request, _typed(_decode(request.body), dict))
 
         if request.path == protocol.MEMBERS:
             return after_barrier(barrier.refresh, handle)
-        if self._access.enabled and not (agent_port and request.path in (protocol.HEARTBEAT, protocol.TOKEN)):
+        if self._access.enabled and request.path not in (protocol.HEARTBEAT, protocol.TOKEN):
             return after_barrier(barrier.wait, handle)
         try:
             return handle()
         except HttpError as error:
             return error.response()
 
-    def _admit(self, request: Request, name: str, agent_port: bool) -> None:
-        if not agent_port:
-            self._access.resolve_request(request).require_write("node", name)
-
     def _authorizer(self, token: str) -> Authorizer:
         return self._access.resolve(token) if token else self._access.anonymous
 
     # ---- membership
 
-    def _heartbeat(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response | Pending:
+    def _heartbeat(self, request: Request, body: dict[str, Any]) -> Response | Pending:
         member, process, membership = _member(body.get("member")), _text(body.get("process")), self.membership
         if (datacenter := _text(body.get("datacenter"))) != (own := self._backend.datacenter):
             raise HttpError(
@@ -111,7 +105,7 @@ class AgentEndpoints:
 
         def respond(accepted: bool) -> Response:
             # A server that is down stays on the list, because it may be the first to return from an outage.
-            servers = [join_host_port(one.address, one.port) for one in membership.servers() if agent_port]
+            servers = [join_host_port(one.address, one.port) for one in membership.servers()]
             return json_response(
                 {
                     "cluster": membership.cluster,
@@ -129,15 +123,13 @@ class AgentEndpoints:
 
         if not self._registry.loaded:
             return respond(False)
-        self._admit(request, member.name, agent_port)
         if known and known != membership.cluster:
             # The agent decides whether this cluster has replaced its own, and needs the ID for that.
             return respond_later(membership.create_cluster, lambda _: respond(False))
         return respond_later(partial(membership.heartbeat, member, process, secret), renewed)
 
-    def _leave(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+    def _leave(self, request: Request, body: dict[str, Any]) -> Pending:
         name, epoch, process = _text(body.get("node")), _epoch(body), _text(body.get("process"))
-        self._admit(request, name, agent_port)
         remove = partial(self.membership.remove, name, lambda node: epoch_of(node) == epoch, process)
         return self._backend.write(remove, lambda: json_response({}))
 
@@ -159,7 +151,7 @@ class AgentEndpoints:
         return self._backend.write(start)
 
     def _all_members(self) -> list[tuple[AgentMember, int]]:
-        """Return the agents, and the registry's members that have no agent."""
+        """Return the agents, and the servers whose agent has not joined yet."""
         found = {member.name: (member, status) for member, status in self.membership.members()}
         for name, address in self._registry.members.alive.items():
             node = self._backend.node(name)
@@ -170,22 +162,11 @@ class AgentEndpoints:
                 )
         return sorted(found.values())
 
-    def _visible_members(self, authorizer: Authorizer | None) -> list[dict[str, Any]]:
-        return [
-            member.json(self._backend.datacenter, status, self._access.enabled)
-            for member, status in self._all_members()
-            if authorizer is None or authorizer.allows("node", member.name)
-        ]
+    def _members(self, request: Request, body: dict[str, Any]) -> Response:
+        datacenter, acls = self._backend.datacenter, self._access.enabled
+        return json_response([member.json(datacenter, status, acls) for member, status in self._all_members()])
 
-    def _members(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response:
-        return json_response(self._visible_members(None if agent_port else self._access.resolve_request(request)))
-
-    def _list_members(self, request: Request, rest: str) -> Response:
-        """Handle ``GET /v1/agent/members`` for a client without an agent."""
-        wan = BOOLEANS.get(request.argument("wan") or "")
-        return json_response([] if wan else self._visible_members(request.authorizer))
-
-    def _token(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response | Pending:
+    def _token(self, request: Request, body: dict[str, Any]) -> Response | Pending:
         secret = _typed(body.get("token"), str).encode(errors="replace").decode()
 
         def respond() -> Response:
@@ -201,9 +182,8 @@ class AgentEndpoints:
 
     # ---- anti-entropy
 
-    def _inventory(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+    def _inventory(self, request: Request, body: dict[str, Any]) -> Pending:
         name, secret, epoch = _text(body.get("node")), _text(body.get("secret")), _epoch(body)
-        self._admit(request, name, agent_port)
 
         def edit(before: Node | None) -> Node:
             if before is None or not has_secret(before, secret):
@@ -236,7 +216,7 @@ class AgentEndpoints:
         ]
         return [[*item, protocol.digest(for_catalog(record, name)), tags] for item, record, tags in found]
 
-    def _sync(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+    def _sync(self, request: Request, body: dict[str, Any]) -> Pending:
         name, epoch = _text(body.get("node")), _epoch(body)
         if not self._registry.loaded:
             raise HttpError(500, NO_LEADER)

@@ -20,7 +20,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.parameters import NODE_HEADER
+from quorate.consul.http.parameters import NODE_HEADER, node_of_request
 from quorate.consul.http.responses import JSON, headers, json_response, mark_filtered, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
@@ -67,7 +67,7 @@ class SessionEndpoints:
         check_scope_fields(fields)
         behavior = fields.text("Behavior") or "release"
         catalog = self._catalog
-        caller = self._backend.node if catalog is None else catalog.node_of_request(request)
+        caller = self._backend.node if catalog is None else node_of_request(request)
         node = fields.text("Node", caller)
         meta = {
             "Name": fields.text("Name"),

@@ -3,7 +3,6 @@
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.kv import KvEndpoint
 from quorate.consul.endpoints.session import SessionEndpoints
-from quorate.consul.endpoints.status import status_endpoints
 from quorate.consul.endpoints.txn.endpoint import TxnEndpoint
 from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.router import Endpoint
@@ -26,5 +25,4 @@ def endpoints(
         "/v1/session/info/": Endpoint("GET", session.info),
         "/v1/session/node/": Endpoint("GET", session.node),
         "/v1/session/list": Endpoint("GET", session.list),
-        **status_endpoints(backend, settings),
     }

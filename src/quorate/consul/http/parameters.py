@@ -18,6 +18,11 @@ BOOLEANS = {
 """The spellings that Go's ``strconv.ParseBool`` accepts."""
 
 
+def node_of_request(request: Request) -> str:
+    """Return the node of the agent that has forwarded the request."""
+    return request.headers.get(NODE_HEADER, "")
+
+
 def has(request: Request, name: str) -> bool:
     """Return whether the parameter is present. A flag needs no value."""
     return request.argument(name) is not None

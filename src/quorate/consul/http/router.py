@@ -162,7 +162,7 @@ class Router:
         if not name:
             if f"{path}/" in self._endpoints:
                 return _redirect(request, f"{path}/")
-            raise no_endpoint(path, self._endpoints)
+            raise no_endpoint(path)
         endpoint = self._endpoints[name]
         allowed = (("Allow", f"OPTIONS,{endpoint.methods}"),)
         if request.method == "OPTIONS":

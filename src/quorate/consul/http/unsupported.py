@@ -1,7 +1,6 @@
 """Refuses or reports the parts of Consul's API that Quorate does not implement."""
 
 import logging
-from collections.abc import Iterable
 from functools import cache
 from typing import Final
 
@@ -10,9 +9,6 @@ from quorate.consul.http.go_json import Fields
 
 log = logging.getLogger(__name__)
 
-_REGISTRY: Final = "this node has no service registry: its configuration lacks a table [registry]"
-_REGISTRY_APIS: Final = ("catalog", "health", "event", "query", "agent/service", "agent/check", "snapshot")
-"""The path prefixes below /v1/ of the APIs that only a node with the registry serves."""
 _INCOMPLETE_APIS: Final = (
     "acl/", "agent/", "catalog/gateway-services/", "config", "connect/", "coordinate/", "discovery-chain/",
     "exported-services", "health/ingress/", "internal/", "operator/", "peering",
@@ -32,12 +28,9 @@ def not_implemented(path: str, why: str = "") -> HttpError:
     return HttpError(501, f"Quorate does not implement {path[:_PATH_SHOWN_MAX]}{f': {why}' if why else ''}")
 
 
-def no_endpoint(path: str, served: Iterable[str]) -> HttpError:
-    """Return the error for a path that matches none of the ``served`` paths. It is 404 if Consul's would be."""
+def no_endpoint(path: str) -> HttpError:
+    """Return the error for a path that has no endpoint. It is 404 if Consul's would be."""
     rest = path.removeprefix("/v1/")
-    api = next((api for api in _REGISTRY_APIS if rest.startswith(api)), "")
-    if api and not any(other.startswith(f"/v1/{api}") for other in served):
-        return not_implemented(path, _REGISTRY)
     error = not_implemented(path)
     missing = rest.startswith(_INCOMPLETE_APIS) and not rest.startswith(_ENTERPRISE_APIS)
     return error if missing else HttpError(404, str(error))

@@ -5,7 +5,7 @@
 ``json``
     keys and sessions in Consul's JSON;
 ``settings``
-    the ``[kv.consul]`` table.
+    the limits of values, transactions and sessions.
 
 A Consul index is a revision of the store. A Consul session is a lease whose number is part of the session ID.
 """

@@ -51,10 +51,6 @@ class KvBackend:
         """Return the members' addresses by Consul node name."""
         return {f"node-{member['id']}": member for member in self.server.describe()["members"]}
 
-    def leader(self) -> str:
-        """Return the peer address of the leader, or an empty string."""
-        return self.members().get(f"node-{self.service.leader}", {}).get("peer", "")
-
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Like ``ReadBarrier.wait``, but first advance a new store to revision 1.
 

@@ -14,7 +14,6 @@ from quorate.common.go_duration import format_duration
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.json import service_json
-from quorate.consul.endpoints.status import RAFT_CONFIGURATION, STATUS_LEADER, raft_server
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has, number
@@ -28,6 +27,7 @@ from quorate.registry.registry import Transaction
 
 log = logging.getLogger(__name__)
 
+STATUS_LEADER: Final = "/v1/status/leader"
 FORCE_LEAVE: Final = "/v1/agent/force-leave/"
 _GATEWAYS: Final = ("api-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway")
 _BAD_SETTINGS: Final = "Error parsing autopilot config"
@@ -61,7 +61,7 @@ class OperatorEndpoints:
         return {
             STATUS_LEADER: Endpoint("GET", self._status_leader, public=True),
             "/v1/status/peers": Endpoint("GET", self._status_peers, public=True),
-            RAFT_CONFIGURATION: Endpoint("GET", self._configuration),
+            "/v1/operator/raft/configuration": Endpoint("GET", self._configuration),
             "/v1/operator/autopilot/health": Endpoint("GET", self._health),
             "/v1/operator/autopilot/state": Endpoint("GET", self._state),
         }
@@ -124,7 +124,7 @@ class OperatorEndpoints:
 
     def _configuration(self, request: Request, rest: str) -> Response:
         self._check_read(request)
-        servers = [raft_server(one.node_id, one.name, one.address, *roles) for one, *roles in self._servers()]
+        servers = [_raft_server(one.node_id, one.name, one.address, *roles) for one, *roles in self._servers()]
         return json_response({"Servers": servers, "Index": self._membership.state.log_index})
 
     def health(self) -> dict[str, Any]:
@@ -246,3 +246,8 @@ def _usage(backend: CatalogBackend, request: Request, rest: str) -> Response:
         "BillableServiceInstances": billable,
     }
     return json_response({"Usage": {backend.datacenter: usage}}, backend.catalog.index, backend.leaderless_ms)
+
+
+def _raft_server(id_: str, name: str, address: str, leader: bool, voter: bool) -> dict[str, Any]:
+    """Return one of the ``Servers`` that ``consul operator raft list-peers`` shows."""
+    return {"ID": id_, "Node": name, "Address": address, "Leader": leader, "ProtocolVersion": "3", "Voter": voter}

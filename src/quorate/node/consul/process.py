@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorate.cluster.services.consul import STATUS_PATH
 from quorate.common.environment import Handler
 from quorate.common.time_units import SECOND
 from quorate.consul import config as configuration
@@ -22,7 +23,7 @@ from quorate.consul.http.router import Endpoint
 from quorate.consul.rpc.authentication import with_key
 from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Request, Response
+from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.node.consul import keyring, unix_sockets
 from quorate.node.consul.data_dir import DataDir
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_HOSTS_SETTING: Final = "QUORATE_HTTP_HOSTS in the agent's environment"
 _STOP_TIMEOUT: Final = 30 * SECOND
 """Longer than an attempt to leave the cluster."""
 
@@ -76,6 +76,8 @@ class AgentProcess:
             for secured, addresses in ((env, config.http_addresses), (self._tls.https, config.https_addresses)):
                 for address in addresses:
                     ports.callback(secured.listen(*address, self._accept).close)
+            if config.eureka.listen:
+                ports.callback(self._tls.https.listen(*config.eureka.listen, self._accept).close)
             if config.server:
                 from quorate.node.consul import server
 
@@ -120,17 +122,31 @@ class AgentProcess:
         self._configure_watches(config)
         if not config.log.json:
             print(_banner(config), flush=True)  # noqa: T201
-        env.report_role("server" if config.server else "client")
+        env.advanced.append(self.agent.age)
+        if not config.server:
+            env.report_role("client")
+        elif env.manager is not None:
+            # A server reports its role itself, but must not make a unit wait for the other servers.
+            env.manager.ready()
 
     def _accept(self) -> Handler:
         return self._http.accept()
+
+    def _route(self, request: Request) -> Response | Pending:
+        if request.path == STATUS_PATH and self._server is not None:
+            return self._server.report()
+        return self.agent.route(request)
 
     def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:
         """Create the HTTP servers and bind the unix sockets. That replaces their files, so it needs the lock."""
         agent, domain = self.agent, config.dns.domain
         names = [config.node_name, f"*.{domain}"]
-        route = apply_http_config(config.http, agent.route)
-        self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
+        route = apply_http_config(config.http, self._route)
+        if self._env.request_rules is not None:
+            from quorate.cluster.faults.consul import with_faults
+
+            route = with_faults(self._env.request_rules, route)
+        self._http = create_http_server(self._env, route, agent, names, self._backlog)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
         catalog = RemoteCatalog(self._env, agent.forward_dns)
         for address in config.dns_addresses:
@@ -143,6 +159,8 @@ class AgentProcess:
                 ports.callback(env.listen_on([unix_sockets.bind(path, sockets)], local.accept).close)
         if not config.acl.enabled:
             exposed = config.http_addresses + (() if config.https_tls.verify_incoming else config.https_addresses)
+            if config.eureka.listen and not (config.has_https and config.https_tls.verify_incoming):
+                exposed += (config.eureka.listen,)
             may = "run programs on this host" if config.enable_script_checks else "use the HTTP API"
             open_ports.warn(open_ports.OpenPort(*address, may, "acl.enabled") for address in exposed)
 

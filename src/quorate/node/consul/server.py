@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from quorate import builds
+from quorate.common import internal_errors
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Listener, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -18,11 +20,8 @@ from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.config import AgentConfig
-from quorate.consul.endpoints.status import STATUS_LEADER
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.limits import FORWARDED_PATHS
 from quorate.consul.http.router import Endpoint, Router, after_barrier
-from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.rpc.authentication import with_key
 from quorate.consul.rpc.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
@@ -30,23 +29,24 @@ from quorate.consul.server.autopilot import Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
-from quorate.consul.server.operator import FORCE_LEAVE, OperatorEndpoints
+from quorate.consul.server.operator import FORCE_LEAVE, STATUS_LEADER, OperatorEndpoints
 from quorate.consul.server.state import Contact, State, Status, Voter
 from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.message import Pending, Request, Response, json_response
 from quorate.node.consul.recovery import RAFT, Recovery
+from quorate.node.consul.registry import RegistryPart
 from quorate.node.consul.telemetry import Gauge
 from quorate.node.consul.tls import AgentTls
 from quorate.node.ports import open_ports
 from quorate.node.ports.http_server import create_http_server
 from quorate.node.ports.open_ports import OpenPort
-from quorate.node.store.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
+from quorate.node.store.config import KvConfig
 from quorate.node.store.process import StorePart
-from quorate.node.store.registry import RegistryPart
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import ELECTING
 
 log = logging.getLogger(__name__)
 
@@ -91,6 +91,7 @@ class ServerPart:
         self._backlog = backlog
         self._sync_agent = sync_agent
         self._agent_synced = False
+        self._reported_role = ""
         self.access = _access(config)
         self._agents_env = with_key(tls.internal, config.encrypt)
         self._servers_env = with_key(tls.servers, config.encrypt)
@@ -143,21 +144,21 @@ class ServerPart:
         """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
-        if self._store is None or self._registry is None or self._retiring:
+        if self._registry is None or self._retiring:
             return self._leaderless(request)
         if request.path == STATUS_LEADER and not self._agent_synced and self.leader() is not None:
             # Clients that wait for a leader then expect this server's node.
             return after_barrier(self._register_agent, partial(self.route, request))
         if request.path.startswith(AGENTS):
-            return self._store.api.agents.route(request, agent_port=True)
+            return self._registry.api.agents.route(request)
         if self.access.enabled and not self._registry.registry.loaded:
             # The anonymous token's rules are not known yet.
             return self._leaderless(request)
-        return self._store.route(request) if _is_forwarded(request.path) else not_found()
+        return self._registry.route(request)
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
-        return (self._leaderless if self._store is None else self._store.api.router).larger(request, size)
+        return (self._leaderless if self._registry is None else self._registry.api.router).larger(request, size)
 
     def leader(self) -> Contact | None:
         """Return the server to which the store sends its writes, or None."""
@@ -176,6 +177,25 @@ class ServerPart:
         leader = self.leader()
         is_leader = leader is not None and leader.id == self._membership.state.id
         return {"leader": str(is_leader).lower(), "leader_addr": "" if leader is None else leader.address}
+
+    def _role(self) -> str:
+        """Return "leader" or "follower", or an empty string until there is a leader and the agent has joined."""
+        leader = self.leader()
+        if leader is None or not self._agent_synced:
+            return ""
+        return "leader" if leader.id == self._membership.state.id else "follower"
+
+    def report(self) -> Response:
+        """Return the role and the progress, for ``quorate status`` and the console."""
+        status = self._membership.status()
+        found = {"node": status.contact.name, "role": self._role(), "applied": status.applied, "ballot": status.term}
+        found["lock_delays"] = 0 if self._registry is None else len(self._registry.registry.service.machine.delays)
+        return json_response({**found, "internal_errors": internal_errors.repeated(), "build": builds.running()})
+
+    def _report_role(self) -> None:
+        if (role := self._role() or ELECTING) != self._reported_role:
+            self._reported_role = role
+            self._env.report_role(role)
 
     def gauges(self) -> list[Gauge]:
         """Return the server's metrics."""
@@ -196,6 +216,7 @@ class ServerPart:
 
         def synced() -> None:
             self._agent_synced = True
+            self._report_role()
             done(True)
 
         self._sync_agent(synced)
@@ -239,10 +260,12 @@ class ServerPart:
             self._disk.close()
             stopped()
 
-        if self._store is None:
+        if self._store is not None:
+            self._store.stop()
+        if self._registry is None:
             finish()
         else:
-            self._store.stop(lambda: self._env.call_soon(finish))
+            self._registry.stop(lambda: self._env.call_soon(finish))
 
     # ---- joining
 
@@ -302,9 +325,12 @@ class ServerPart:
             self._autopilot.step()
             if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER // MILLISECOND:
                 self._warn_of_lost_quorum()
+        if not self._agent_synced and self.leader() is not None and self._registry and self._registry.registry.loaded:
+            self._register_agent(lambda _: None)
+        self._report_role()
         healthy = self.healthy
-        if healthy and self._store is not None and self._store.api.tokens is not None:
-            self._store.api.tokens.close_bootstrap()
+        if healthy and self._registry is not None and self._registry.api.tokens is not None:
+            self._registry.api.tokens.close_bootstrap()
         if healthy != self._was_healthy:
             self._was_healthy = healthy
             self._membership.discovery.announce()
@@ -327,7 +353,8 @@ class ServerPart:
             return
         self._registry.registry.barrier.close()
         self._listeners.pop().close()
-        self._store.stop(lambda: None)
+        self._store.stop()
+        self._registry.stop(lambda: None)
         self._env.call_at(self._env.now() + _RETIRE_AFTER, self._env.collect_garbage)
         self._env.advanced.clear()
         self._store = self._registry = self._autopilot = None
@@ -350,24 +377,19 @@ class ServerPart:
         state, env, config = self._membership.state, self._env, self._config
         if not state.cluster or state.removed or self._store is not None or self._recovery.pending:
             return
-        store = StorePart(
-            env,
-            self._members_env,
-            self._store_config(state),
-            _registry_config(config),
-            self.access,
-            self._backlog,
-            self._update_soon,
-            self._open_disk,
-            self._describe_member,
-        )
-        part, endpoints = store.registry, store.api.endpoints
-        assert part is not None
+        settings = self._store_config(state)
+        store = StorePart(env, self._members_env, settings, self._backlog, self._update_soon, self._open_disk)
+        try:
+            part = RegistryPart(env, store, config, self._describe_member, self.access, self._backlog)
+        except BaseException:
+            store.stop()
+            raise
+        endpoints = part.api.endpoints
         assert store.host is not None
-        self._autopilot = Autopilot(config, self._membership, store.host, part.registry, store.api.agents.membership)
+        self._autopilot = Autopilot(config, self._membership, store.host, part.registry, part.api.agents.membership)
         endpoints.update(self._operator.endpoints() | self._operator.store_endpoints(self._autopilot, part.catalog))
         endpoints[FORCE_LEAVE] = self._operator.also_removing(endpoints[FORCE_LEAVE])
-        store.api.agents.membership.reconnect_timeout = config.reconnect_timeout
+        part.api.agents.membership.reconnect_timeout = config.reconnect_timeout
         part.registry.catalog.member_listeners.append(self._update_soon)
         part.registry.barrier.wait(self._update_soon)
         part.catalog.server_port = self._server_port
@@ -392,7 +414,6 @@ class ServerPart:
         founder = any(voter.id == state.id for voter in state.founders)
         others = [voter for voter in state.voters if voter.id != state.id]
         voters = state.founders if founder else (*others, Voter(state.id, state.store_id))
-        limits = config.limits
         store = KvConfig(
             os.path.join(self._folder, records.FILE),
             state.store_id,
@@ -400,22 +421,10 @@ class ServerPart:
             tuple([voter.store_member() for voter in voters]),
             cluster=state.cluster,
             join=not founder,
-            consul=ConsulSettings(int(config.session_ttl_min * 1e9), limits.kv_max_value_size, limits.txn_max_req_len),
-            datacenter=config.datacenter,
             rejoin=f"mv {self._folder} {self._folder}.set-aside",
         )
+        store = store._replace(election_timeout_ms=store.election_timeout_ms * config.raft_multiplier)
         return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store
-
-
-def _registry_config(config: AgentConfig) -> RegistryConfig:
-    zookeeper = config.zookeeper
-    return RegistryConfig(
-        config.node_name,
-        join_host_port(config.advertise_addr, config.serf_lan_port),
-        [split_host_port(address.strip()) for address in zookeeper.ensemble.split(",") if address],
-        curator="" if zookeeper.curator_path == OFF else zookeeper.curator_path or CURATOR_PATH,
-        credentials=zookeeper.credentials,
-    )
 
 
 def _check_files(folder: str, state: State | None) -> None:
@@ -433,14 +442,6 @@ def _check_files(folder: str, state: State | None) -> None:
 
 def _has_data(folder: str) -> bool:
     return any(name != LOCK_FILE for _, _, names in os.walk(folder) for name in names)
-
-
-def _is_forwarded(path: str) -> bool:
-    """Return whether agents forward this path.
-
-    The registry's other endpoints would show metrics without a token, and make the server run a stranger's checks.
-    """
-    return path.startswith(FORCE_LEAVE) or (path.startswith(FORWARDED_PATHS) and not path.startswith("/v1/agent/"))
 
 
 def _no_leader(request: Request, rest: str) -> Response:

@@ -1,4 +1,4 @@
-"""The HTTP server of a node."""
+"""The HTTP server of an agent."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -14,7 +14,7 @@ _IDLE_TIMEOUT = 150 * SECOND
 """Longer than the 90 s of Consul's Go client, which loses a PUT if the server closes an idle connection first."""
 _CONNECTIONS_MAX = 20_000
 """Each blocking query has its own connection, and there may be 10,000 of them."""
-_HOSTS_SETTING = "node.hosts in the node's file"
+_HOSTS_SETTING = "QUORATE_HTTP_HOSTS in the agent's environment"
 
 
 class BodyLimits(Protocol):
@@ -31,16 +31,15 @@ def create_http_server(
     consul: BodyLimits,
     hosts: Sequence[str] | None,
     backlog: Backlog,
-    hosts_setting: str = _HOSTS_SETTING,
 ) -> HttpServer:
     """Return a server that passes requests to ``route``, with the body limits of Consul's endpoints.
 
-    ``hosts`` are the host names by which clients may reach the node, and ``hosts_setting`` is where users add one.
-    It is None for a unix socket, which no browser can reach.
+    ``hosts`` are the host names by which clients may reach the agent. It is None for a unix socket, which no browser
+    can reach.
     """
     return HttpServer(
         env,
-        route if hosts is None else OriginCheck(hosts, hosts_setting, short_names=True).protect(route),
+        route if hosts is None else OriginCheck(hosts, _HOSTS_SETTING, short_names=True).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
         idle=_IDLE_TIMEOUT,

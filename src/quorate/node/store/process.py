@@ -14,9 +14,6 @@ from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.api import ConsulApi
-from quorate.consul.kv.backend import KvBackend
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
 from quorate.kv.server.forwarder import Forwarder
@@ -24,13 +21,12 @@ from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response, Router, not_found
+from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.node.ports import open_ports as exposure
-from quorate.node.ports.http_server import create_http_server, default_policy_header
 from quorate.node.ports.open_ports import OpenPort
-from quorate.node.store.config import KvConfig, RegistryConfig
-from quorate.node.store.registry import TWO_MEMBERS, RegistryPart, open_http
+from quorate.node.store.config import KvConfig
 from quorate.node.store.tls import NodeTls
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
@@ -44,33 +40,21 @@ from quorate.security.tls_settings import REQUIRED
 log = logging.getLogger(__name__)
 
 
-def run(
-    config: KvConfig,
-    registry: RegistryConfig | None = None,
-    access: AclResolver = ACLS_DISABLED,
-    hosts: Sequence[str] = (),
-) -> int:
+def run(config: KvConfig, hosts: Sequence[str] = ()) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
-    return loop.run(lambda env: KvProcess(env, config, registry, access, hosts).stop)
-
-
-def _describe_member(member: PaxosMember) -> tuple[str, str]:
-    return f"node-{member.sid}", member.addresses.get("http", "")
+    return loop.run(lambda env: KvProcess(env, config, hosts).stop)
 
 
 class StorePart:
-    """A member of the store with its HTTP API, but without ports for clients. The constructor starts it.
+    """A member of the store, without ports for clients. The constructor starts it.
 
     Args:
         env: The process's environment.
         members_env: The environment for connections between members.
         config: The member's settings.
-        registry: The settings of the registry, or None for the store alone.
-        access: Resolves the tokens of HTTP clients.
         backlog: The queue in which large responses are built.
         report_role: Called with the member's role whenever a leader changes.
         open_disk: Opens the data directory, if it does not consist of files.
-        describe_member: Returns a member's name and HTTP address in the registry, or None if they are unknown.
     """
 
     def __init__(
@@ -78,12 +62,9 @@ class StorePart:
         env: AsyncioEnvironment,
         members_env: Environment,
         config: KvConfig,
-        registry: RegistryConfig | None,
-        access: AclResolver,
         backlog: Backlog,
         report_role: Callable[[str], None],
         open_disk: OpenDisk | None = None,
-        describe_member: Callable[[PaxosMember], tuple[str, str] | None] = _describe_member,
     ) -> None:
         self._env = env
         self._members_env = members_env
@@ -95,15 +76,13 @@ class StorePart:
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
         self.kv_server = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
         self.host: Host | None = None
-        self.registry: RegistryPart | None = None
-        self._describe_member = describe_member
         try:
-            self._start(registry, access)
+            self._start()
         except BaseException:
-            self.stop(lambda: None)
+            self.stop()
             raise
 
-    def _start(self, registry: RegistryConfig | None, access: AclResolver) -> None:
+    def _start(self) -> None:
         env, config = self._env, self._config
         # Two disks share the directory, so that snapshots do not delay the journal.
         self._disks = [self._open_disk(config.data_dir), self._open_disk(config.data_dir)]
@@ -122,32 +101,12 @@ class StorePart:
         self.forwarder = Forwarder(self._members_env, service, self._client_addresses, self._keys)
         self.host.start()
         env.advanced.append(service.age)
-        self.administration = AdminApi(self.host)
-        self._metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
-        store = KvBackend(env, self.kv_server, self.forwarder, f"node-{config.sid}", config.datacenter)
-        if registry is None:
-            self.api = ConsulApi(store, config.consul, access=access)
-        else:
-            self.registry = RegistryPart(env, store, config.consul, registry, self._reachable, access, self._backlog)
-            self.api = self.registry.api
-            # A member that joins is not in the list yet.
-            if len({config.sid, *[member.sid for member in self._members()]}) == 2:
-                log.warning("%s", TWO_MEMBERS)
+        self.metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
 
-    def route(self, request: Request) -> Response | Pending:
-        """Handle an HTTP request."""
-        if request.path.startswith("/v1/"):
-            return self.api.router(request)
-        if request.path == STATUS:
-            return self.administration.status(request)
-        if request.path == PATH:
-            return self._metrics(request)
-        return not_found() if self.registry is None else self.registry.route(request)
-
-    def _reachable(self) -> dict[str, str]:
+    def linked_members(self) -> list[PaxosMember]:
+        """Return this member and those to which it has a connection."""
         assert self.host is not None
-        linked = [one for one in self._members() if one.sid == self._config.sid or self.host.linked(one.sid)]
-        return dict(filter(None, map(self._describe_member, linked)))
+        return [one for one in self._members() if one.sid == self._config.sid or self.host.linked(one.sid)]
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
         service = self.kv_server.service = KvService(env, replica, self._config.history, self.kv_server.flush)
@@ -186,7 +145,7 @@ class StorePart:
         log.error("%s", reason)
         self._env.end(1)
 
-    def stop(self, stopped: Callable[[], None]) -> None:
+    def stop(self) -> None:
         if self.host is not None:
             self.host.stop()
             self.kv_server.close()
@@ -194,23 +153,12 @@ class StorePart:
             self.kv_server.service.stop()
         for disk in self._disks:
             disk.close()
-        if self.registry is not None:
-            self.registry.stop(stopped)
-        else:
-            stopped()
 
 
 class KvProcess:
     """The resources of a key-value store process. The constructor starts it."""
 
-    def __init__(
-        self,
-        env: AsyncioEnvironment,
-        config: KvConfig,
-        registry_config: RegistryConfig | None = None,
-        access: AclResolver = ACLS_DISABLED,
-        hosts: Sequence[str] = (),
-    ) -> None:
+    def __init__(self, env: AsyncioEnvironment, config: KvConfig, hosts: Sequence[str] = ()) -> None:
         """Start the member. ``hosts`` are the host names of its HTTP port, besides those in ``config``."""
         self._env = env
         self._config = config
@@ -222,28 +170,28 @@ class KvProcess:
             raise UsageError(
                 f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
             ) from None
-        backlog = Backlog(env)
-        store = self._store = StorePart(env, tls.members, config, registry_config, access, backlog, env.report_role)
+        store = self._store = StorePart(env, tls.members, config, Backlog(env), env.report_role)
+        assert store.host is not None
+        self._administration = AdminApi(store.host)
         hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         try:
-            self._administer(store.administration)
+            self._administer(self._administration)
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
-            route: Router = store.route
             if env.request_rules is not None:
-                from quorate.cluster.faults import consul, kv
+                from quorate.cluster.faults import kv
 
                 env.request_rules.parsers[config.address("client")[1]] = "kv", kv.parse
-                route = consul.with_faults(env.request_rules, route)
-            http = create_http_server(env, route, store.api.router, hosts, backlog)
-            http.headers = default_policy_header(access.default_allow or not access.enabled)
-            http.limiter.limit = config.consul.http_max_conns_per_client
-            self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
-            if store.registry is not None:
-                store.registry.listen_for_eureka(tls.clients, http)
+            route = OriginCheck(hosts, "node.hosts in the node's file", short_names=True).protect(self._route)
+            self._listeners.append(tls.clients.listen(*config.address("http"), HttpServer(env, route).accept))
         except BaseException:
             self.stop(lambda: None)
             raise
-        exposure.warn([*open_ports(config), *open_http(config.address("http"), config.tls, access, registry_config)])
+        exposure.warn(open_ports(config))
+
+    def _route(self, request: Request) -> Response | Pending:
+        if request.path == STATUS:
+            return self._administration.status(request)
+        return self._store.metrics(request) if request.path == PATH else not_found()
 
     def _administer(self, administration: AdminApi) -> None:
         path = os.path.join(self._config.data_dir, SOCKET)
@@ -257,7 +205,8 @@ class KvProcess:
         for listener in self._listeners:
             listener.close()
         self._tls.close()
-        self._store.stop(stopped)
+        self._store.stop()
+        stopped()
 
 
 def open_ports(config: KvConfig) -> Iterator[OpenPort]:

@@ -47,8 +47,8 @@ class Client:
         """Create a client. It connects only when a call needs to.
 
         Args:
-            addresses: The "host:port" of each member, as a sequence or separated by commas. With Consul, give only the
-                agent on this host.
+            addresses: The "host:port" of agents, as a sequence or separated by commas. An instance belongs to the agent
+                that registers it, so a program that registers one should name only the agent on its host.
             timeout: The timeout of each call, in seconds.
             tls: The context for HTTPS, or None for plain HTTP.
             token: The ACL token, if the members require one.
@@ -96,7 +96,7 @@ class Client:
         Args:
             service: The service name.
             port: The instance's port.
-            address: The instance's address. The default is this host's address as the members see it.
+            address: The instance's address. The default is that of the agent's node.
             id: An ID that is unique on this host. The default has the form ``web-80``.
             tags: The instance's tags.
             meta: The instance's metadata.
@@ -136,11 +136,11 @@ class Client:
         Args:
             service: The service name.
             port: The instance's port.
-            address: The instance's address. The default is this host's address as the members see it.
+            address: The instance's address. The default is that of the agent's node.
             id: An ID that is unique on this host. The default has the form ``web-80``.
             tags: The instance's tags.
             meta: The instance's metadata.
-            check: A Consul check definition that the members run, such as ``{"HTTP": url, "Interval": "5s"}``.
+            check: A Consul check definition that the agent runs, such as ``{"HTTP": url, "Interval": "5s"}``.
         """
         definition = definition_of(service, port, address, id, tags, meta) | ({"Check": dict(check)} if check else {})
         require_registry(await self._request("PUT", "/v1/agent/service/register", body=definition))
@@ -149,7 +149,7 @@ class Client:
     async def deregister(self, id: str, *, node: str = "") -> bool:
         """Deregister the instance with this ID, and return whether it existed.
 
-        The instance is on this host, or on ``node``. If that node has an agent, the agent registers it again.
+        The instance is at the agent, or on ``node``. If that node has an agent, the agent registers it again.
         """
         if node:
             found = require_registry(await self._request("GET", f"/v1/catalog/node/{escaped(node)}")).json()

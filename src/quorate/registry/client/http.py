@@ -110,7 +110,7 @@ class Transport:
     """Sends requests to the members in turn. ``token`` is the ACL token, or empty."""
 
     def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None, token: str) -> None:
-        self._addresses = addresses
+        self.addresses = addresses
         self._tls = tls
         self._headers = {"X-Consul-Token": token} if token else {}
         self._current = 0
@@ -149,10 +149,10 @@ class Transport:
         deadline = loop.time() + seconds
         failed = 0
         while True:
-            address = self._addresses[self._current % len(self._addresses)]
+            address = self.addresses[self._current % len(self.addresses)]
             left = deadline - loop.time()
             # A member that hangs must leave time to try another.
-            share = seconds if wait else left if len(self._addresses) == 1 else left / 2
+            share = seconds if wait else left if len(self.addresses) == 1 else left / 2
             try:
                 async with asyncio.timeout(share):
                     response = await self._exchange(address, method, target, data)
@@ -172,7 +172,7 @@ class Transport:
             failed += 1
             shown = f"{address[0]}:{address[1]}: {reason}"
             log.info("%s %s: %s", method, path, shown)
-            if failed % len(self._addresses) == 0:
+            if failed % len(self.addresses) == 0:
                 await asyncio.sleep(min(_PAUSE / SECOND, max(deadline - loop.time(), 0)))
             if deadline - loop.time() < _PAUSE / SECOND:
                 raise UnreachableError(f"no member responded within {seconds:g} s; last error: {shown}")

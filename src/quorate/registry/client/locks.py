@@ -121,7 +121,10 @@ class Lock:
             task.cancel()
         self.lost.clear()
         sent = asyncio.get_running_loop().time()
-        definition = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
+        definition: dict[str, object] = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
+        if len(self._transport.addresses) > 1:
+            # The client goes on at another agent, so the session must not end with this one's ``serfHealth``.
+            definition["Checks"] = []
         try:
             response = await self._request("PUT", "/v1/session/create", body=definition)
         except RequestRejectedError as error:

@@ -144,7 +144,7 @@ class Client:
         )
 
     def deregister(self, id: str, *, node: str = "") -> bool:
-        """Deregister the instance with this ID on this host or on ``node``, and return whether it existed."""
+        """Deregister the instance with this ID at the agent or on ``node``, and return whether it existed."""
         return self.run(self._inner.deregister(id, node=node))
 
     def services(self) -> Mapping[str, Sequence[str]]:

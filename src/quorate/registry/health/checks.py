@@ -5,13 +5,11 @@ from functools import partial
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
-from quorate.common.address import names_this_machine
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.go_duration import format_duration
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.health.grpc import ALPN, GrpcCheck, PingCheck
 from quorate.registry.health.http import HttpCheck
-from quorate.registry.state.hosts import LOCALHOST
 from quorate.registry.state.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 
 KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
@@ -46,23 +44,6 @@ OUTPUT_MAX: Final = 4096
 def output_limit(check: Check) -> int:
     """Return how many bytes of output the check keeps."""
     return int(check.definition.get("output_max") or OUTPUT_MAX)
-
-
-def needs_host(check: Check, host: str) -> bool:
-    """Return whether the check is meaningful only if it runs on ``host``: a script, or one with a loopback target."""
-    if check.kind == SCRIPT or check.kind not in KINDS:
-        return check.kind == SCRIPT
-    return _is_loopback_url(check.target if check.kind == HTTP else f"//{check.target}", host)
-
-
-def _is_loopback_url(url: str, host: str) -> bool:
-    """Return whether the URL names the machine that requests it. A host's own address, such as 127.0.0.2, does not."""
-    try:
-        parts = urlsplit(url)
-        target = parts.hostname or ""
-    except ValueError:
-        return False
-    return bool(parts.netloc) and (target != host or host == LOCALHOST) and names_this_machine(target)
 
 
 class _TcpCheck(BaseHandler):
@@ -103,11 +84,8 @@ class CheckRunner:
         self.report = report
         self._probes: dict[Key, dict[str, _Probe]] = {}
 
-    def set(self, key: Key, checks: list[Check], remote_host: str = "") -> None:
-        """Run exactly these checks for the record. Unchanged checks keep their schedule.
-
-        ``remote_host`` is the record's host if that is another machine. Checks that ``needs_host`` then fail.
-        """
+    def set(self, key: Key, checks: list[Check]) -> None:
+        """Run exactly these checks for the record. Unchanged checks keep their schedule."""
         old = self._probes.pop(key, {})
         new = {}
         for check in checks:
@@ -117,7 +95,6 @@ class CheckRunner:
                 del old[check.id]
             else:
                 probe = _Probe(self, key, settings, first=not check.output)
-            probe.remote_host = remote_host
             new[check.id] = probe
         for probe in old.values():
             probe.stop()
@@ -134,7 +111,6 @@ class _Probe:
     def __init__(self, probes: CheckRunner, key: Key, check: Check, first: bool) -> None:
         """With ``first``, the check has no result yet. Its first result then counts at once, as in Consul."""
         self.check = check
-        self.remote_host = ""
         self._probes = probes
         self._key = key
         self._successes = check.passing_after if first else 0
@@ -155,10 +131,6 @@ class _Probe:
         self._timer = env.call_at(env.now() + max(check.interval_ms * MILLISECOND, _INTERVAL_MIN), self._run)
         if self._running is not None:
             return
-        host = self.remote_host
-        if host and needs_host(check, host):
-            self._result(CRITICAL, f"this check must run on {host}, which has no agent and no live member")
-            return
         try:
             if check.kind == SCRIPT:
                 self._script()
@@ -167,8 +139,6 @@ class _Probe:
                 self._running = http = HttpCheck(
                     env, secured, check.target, check.definition, self._timeout, output_limit(check), self._result
                 )
-                if host:
-                    http.is_unreachable = lambda url: _is_loopback_url(url, host)
                 http.start()
             else:
                 self._connect()
@@ -200,9 +170,7 @@ class _Probe:
     def _script(self) -> None:
         """Start a script check. Raises ValueError."""
         if self._probes.script is None:
-            raise ValueError(
-                "script checks are disabled on the member that owns this check, expected enable_script_checks"
-            )
+            raise ValueError("script checks are disabled on this agent, expected enable_script_checks")
         args = self.check.definition.get("args")
         if not isinstance(args, list) or not args:
             raise ValueError("expected a program")

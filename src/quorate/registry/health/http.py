@@ -58,8 +58,6 @@ class HttpCheck:
         output_max: int,
         callback: Callable[[str, str], None],
     ) -> None:
-        self.is_unreachable: Callable[[str], bool] = lambda url: False
-        """Returns whether a URL is local to another host, so that requesting it here would reach the wrong machine."""
         self._env = env
         self._secured = secured
         self._url = url
@@ -90,9 +88,6 @@ class HttpCheck:
         if not address[0] or parts.scheme not in _PORTS:
             # The output omits the URL, because a password cannot be found reliably in an invalid one.
             self._callback(CRITICAL, "invalid URL, expected http://host[:port]/path or https://host[:port]/path")
-            return
-        if self.is_unreachable(url):
-            self._callback(CRITICAL, f"{self._title}: redirected to a loopback address, which only an agent can reach")
             return
         configured = {name.lower() for name, value in self._headers if value}
         defaults = [("Host", parts.netloc), *_DEFAULT_HEADERS, ("Authorization", authorization)]

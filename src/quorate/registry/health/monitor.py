@@ -4,8 +4,7 @@ A heartbeat is an entry in the log, so every member knows every deadline, and a 
 The leader writes an expiry on the condition that no heartbeat precedes it in the log. An acknowledged heartbeat is
 therefore valid for a whole TTL (decision 48).
 
-A record's owner (``state.members``) runs its other checks, unless a member is on the record's own host. On a node
-with an agent, the agent does all this, and only ``serfHealth`` expires here.
+An agent runs and expires the checks of its node. Only its ``serfHealth`` and Eureka's leases expire here.
 """
 
 import logging
@@ -15,11 +14,8 @@ from typing import Final, NamedTuple
 
 from quorate.common.time_units import MILLISECOND
 from quorate.net.time_slicing import in_steps
-from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.self_preservation import SelfPreservation
-from quorate.registry.state.hosts import host_of_node
-from quorate.registry.state.members import Members
 from quorate.registry.state.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node, Record, node_key
 from quorate.registry.state.replica import CatalogReplica
 from quorate.registry.state.transaction import Transaction
@@ -56,12 +52,10 @@ class _Timeout(NamedTuple):
 class HealthMonitor:
     """Tracks the TTLs and removal deadlines of all checks, from ``start`` to ``stop``."""
 
-    def __init__(self, replica: CatalogReplica, members: Members, probes: CheckRunner, self_preservation: bool) -> None:
+    def __init__(self, replica: CatalogReplica, self_preservation: bool) -> None:
         env = self._env = replica.env
         self._replica = replica
         self._catalog = catalog = replica.catalog
-        self._members = members
-        self._probes = probes
         self._running = False
         self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due, partial(self._resumed, removals=False))
         self._timeouts: dict[Key, list[_Timeout]] = {}
@@ -77,27 +71,27 @@ class HealthMonitor:
         self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
         catalog.listeners.append(self._changed)
         catalog.node_listeners.append(self._node_changed)
-        catalog.member_listeners.append(lambda name: self._evaluate_all())
         replica.renewal_listeners.append(lambda key, check: self._renew(_Timeout(key, check)))
         replica.reload_listeners.append(self._renew_all)
         replica.service.role_listeners.append(self._role_changed)
 
     def start(self) -> None:
-        """Start all TTLs and checks. The copy must be current, or checks that were removed would run."""
+        """Start all TTLs. The copy must be current."""
         self._running = True
         self._evaluate_all()
 
     def stop(self) -> None:
-        """Stop all timers and checks."""
+        """Stop all timers."""
         self._running = False
         for known in (self._timeouts, self._extended, self._overdue, self._queue, self._deadlines):
             known.clear()
-        self._probes.stop()
 
     def age(self, duration: int) -> None:
-        """Move all deadlines ``duration`` nanoseconds earlier."""
+        """Move all deadlines ``duration`` nanoseconds earlier, except those for the heartbeats of agents."""
         self._deadlines.age(duration)
         self._extended = {timeout: end - duration for timeout, end in self._extended.items()}
+        for name in self._catalog.nodes():
+            self._renew(_Timeout(node_key(name), SERF_HEALTH))
 
     # ---- following the catalog
 
@@ -132,25 +126,14 @@ class HealthMonitor:
             same = was is not None and check is not None and was._replace(output=check.output) == check
             if timeout not in old or not (same or timeout.removal):
                 self._renew(timeout, _UNKNOWN_OUTAGE if before is after else 0)
-        self._run_checks(key, after, [check for check in checks if check.kind in KINDS])
 
     def _monitored(self, key: Key, record: Record | None) -> list[Check]:
-        """Return the record's checks that the members, and not an agent, run or expire."""
+        """Return the record's checks that the members, and not an agent, expire."""
         if record is None:
             return []
         node = self._catalog.nodes().get(key.node)
         has_agent = node is not None and node.agent
         return [check for check in record.checks if not has_agent or (not key.service and check.id == SERF_HEALTH)]
-
-    def _run_checks(self, key: Key, record: Record | None, checks: list[Check]) -> None:
-        """Run the checks here if this member is responsible for them, and otherwise stop them."""
-        if record is None or not checks:
-            self._probes.set(key, [])
-            return
-        host, owner = host_of_node(key.node), self._members.owner(record)
-        local = self._members.on_host(host) if host else []
-        runner = owner if not local or owner in local else local[0]
-        self._probes.set(key, checks if runner == self._members.name else [], "" if local else host)
 
     def _check(self, timeout: _Timeout) -> Check | None:
         record = self._catalog.record(timeout.key)

@@ -1,4 +1,4 @@
-"""The nodes that stand for hosts without an agent.
+"""The nodes that stand for the addresses of Eureka's and Curator's instances.
 
 Such a node is named after its address, so all members derive the same node without a write. It is in the catalog while
 it has an instance or a check, and it has a record only for its checks.

@@ -8,9 +8,7 @@ import logging
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
 
-from quorate.common.address import is_loopback
 from quorate.common.environment import Timer
-from quorate.registry.state.hosts import LOCALHOST, canonical_host
 from quorate.registry.state.records import Instance, Record
 from quorate.registry.state.replica import CatalogReplica
 from quorate.registry.state.rows import MEMBERS
@@ -21,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 Reachable = Callable[[], Mapping[str, str]]
-"""Returns this member and those to which it has a connection: the "host:port" of each one's HTTP API, by name."""
+"""Returns this member and those to which it has a connection: the "host:port" of each one's agent port, by name."""
 
 
 class Members:
@@ -47,11 +45,6 @@ class Members:
     def mine(self, record: Record) -> bool:
         """Return whether this member owns the record."""
         return self.owner(record) == self.name
-
-    def on_host(self, host: str) -> list[str]:
-        """Return the sorted names of the live members that run on a host, given as ``canonical_host`` spells it."""
-        hosts = {name: canonical_host(address.rpartition(":")[0].strip("[]")) for name, address in self.alive.items()}
-        return sorted(name for name, own in hosts.items() if own == host or (host == LOCALHOST and is_loopback(own)))
 
     def poll(self) -> None:
         """While this member leads, record the members that have arrived or failed."""

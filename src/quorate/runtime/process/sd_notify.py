@@ -44,6 +44,10 @@ class ServiceManager:
         """Report that the process now serves in ``role``, or is not serving if the role is ELECTING."""
         self._notify(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
 
+    def ready(self) -> None:
+        """Report that the process has started, whatever its role is."""
+        self._notify("READY=1")
+
     def _beat(self) -> None:
         """Send a watchdog keep-alive, which shows that the event loop is running."""
         self._notify("WATCHDOG=1")

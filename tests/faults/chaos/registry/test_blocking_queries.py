@@ -98,7 +98,7 @@ def test_starved_member_completes_all_blocking_queries(tmp_path: Path) -> None:
     if most < CLIENTS + 100:
         pytest.skip(f"a process may open {most} files, expected {CLIENTS + 100}")
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with RegistryNodes(tmp_path) as nodes:
+    with RegistryNodes(tmp_path, settings={"limits": {"http_max_conns_per_client": 0}}) as nodes:
         node = nodes.nodes[0]
         node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
         with starved(node.process):

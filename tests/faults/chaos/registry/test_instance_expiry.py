@@ -5,15 +5,13 @@ bound.
 """
 
 import contextlib
-import json
 import signal
 import time
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.registry.helpers import TTL, passing
+from tests.faults.chaos.registry.helpers import TTL, passing, register_lease
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
@@ -21,31 +19,16 @@ from tests.support.registry_nodes import RegistryNode, RegistryNodes
 pytestmark = pytest.mark.soak
 
 TIMEOUT = 120
-CHECK = {"ID": "consul", "Name": "web", "Port": 80, "Check": {"TTL": f"{TTL}s", "Status": "passing"}}
-LEASE = {
-    "instanceId": "eureka",
-    "app": "WEB",
-    "hostName": "host",
-    "ipAddr": "10.0.0.5",
-    "status": "UP",
-    "dataCenterInfo": {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"},
-    "leaseInfo": {"durationInSecs": TTL},
-}
-HEARTBEATS = {"consul": "/v1/agent/check/pass/service:consul", "eureka": "/eureka/apps/WEB/eureka"}
 
 
 def live(node: RegistryNode, sent: dict[str, float]) -> bool:
-    """Register both instances and renew them for longer than a TTL. ``sent`` gets the last heartbeat times."""
+    """Register an instance and renew it for longer than a TTL. ``sent`` gets the time of the last heartbeat."""
     with contextlib.suppress(OSError):
-        node.request("PUT", "/v1/agent/service/register", CHECK)
-        body, headers = json.dumps({"instance": LEASE}).encode(), {"Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://{node.address}/eureka/apps/WEB", body, headers)
-        urllib.request.urlopen(request, timeout=30).close()
+        register_lease(node, "dying")
         for _ in range(4):
             time.sleep(TTL / 3)
-            for id, path in HEARTBEATS.items():
-                sent[id] = time.monotonic()
-                node.request("PUT", path)
+            sent["dying"] = time.monotonic()
+            node.request("PUT", "/eureka/apps/WEB/dying")
         return True
     return False
 

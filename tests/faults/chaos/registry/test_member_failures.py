@@ -9,13 +9,13 @@ from pathlib import Path
 from types import TracebackType
 
 import pytest
-from tests.faults.chaos.registry.helpers import TTL, passing
+from tests.faults.chaos.registry.helpers import TTL, passing, register_lease
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 INSTANCES = 12
 READ_INTERVAL = 0.01
-"""Seconds between two reads. A wrongly expired instance stays hidden until its next heartbeat, which takes longer."""
+"""Seconds between two reads. A wrongly expired instance stays removed."""
 
 
 @pytest.fixture
@@ -42,10 +42,8 @@ class Instances:
 
     def __enter__(self) -> "Instances":
         for id in [*self.ids, "dead"]:
-            check = {"TTL": f"{TTL}s", "Status": "passing"}
-            body = {"ID": id, "Name": "web", "Port": 80, "Check": check}
             self._heartbeats[id] = time.monotonic()
-            self._nodes[0].request("PUT", "/v1/agent/service/register", body)
+            register_lease(self._nodes[0], id)
         for client in self._clients:
             client.start()
         return self
@@ -65,9 +63,7 @@ class Instances:
                 turn += 1
                 sent = time.monotonic()
                 with contextlib.suppress(OSError):
-                    self._nodes[turn % len(self._nodes)].request(
-                        "PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 6
-                    )
+                    self._nodes[turn % len(self._nodes)].request("PUT", f"/eureka/apps/WEB/{id}", timeout=TTL / 6)
                     self._heartbeats[id] = sent
                     break
 

@@ -44,7 +44,7 @@ from quorate.registry.state.replica import Plan
 
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
 _NO_ID: Final = "index error: UUID must be 36 characters"
-_STATIC: Final = ": it is defined in the [acl] table of the nodes' configuration files"
+_STATIC: Final = ": it is defined in the servers' configuration files"
 _ECHOED_FIELDS: Final = ("hash", "createindex", "modifyindex")
 """The read-only fields that clients send back unchanged."""
 _POLICY: Final = ("id", "name", "description", "rules", "datacenters", *_ECHOED_FIELDS)

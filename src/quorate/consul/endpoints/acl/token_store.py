@@ -2,7 +2,7 @@
 
 As in Consul, the replicated state holds the secrets in plain text (decision 29).
 
-The static tokens of node.toml are listed too, each with a policy of the same name, but cannot be changed.
+The static token of the servers' configuration is listed too, but cannot be changed.
 """
 
 import logging
@@ -64,7 +64,7 @@ ObjectsById = dict[str, JsonObject]
 
 
 class TokenStore:
-    """The tokens and policies. It resolves the secrets that are not in node.toml for ``access``."""
+    """The tokens and policies. It resolves the secrets that are not static for ``access``."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend

@@ -1,1 +1,1 @@
-"""``/v1/agent``: the services, checks and status of one node, at its agent or at a server."""
+"""``/v1/agent``: the services and checks of an agent's own node."""

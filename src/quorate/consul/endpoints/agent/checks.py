@@ -7,7 +7,7 @@ from quorate.consul.catalog import selectors
 from quorate.consul.catalog.definitions import STATUSES, decode_definition, parse_agent_check
 from quorate.consul.catalog.json import JsonObject, check_json, checks_of
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import StateOf, require_check_ids, require_write, respond_when_done
+from quorate.consul.endpoints.agent.state import AgentState, require_check_ids, require_write, respond_when_done
 from quorate.consul.errors import DECODE_FAILED, NOTHING_TO_DO, HttpError, NotFoundError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response, mark_filtered
@@ -18,13 +18,13 @@ from quorate.registry.state.records import CRITICAL, PASSING, TTL, WARNING
 class CheckEndpoints:
     """The agent's check endpoints. Each may raise HttpError."""
 
-    def __init__(self, state_of: StateOf, output_max: int) -> None:
+    def __init__(self, state: AgentState, output_max: int) -> None:
         self._output_max = output_max
-        self._state_of = state_of
+        self._state = state
 
     def list(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/checks``."""
-        state, predicate = self._state_of(request), filter_of(request, selectors.CHECK)
+        state, predicate = self._state, filter_of(request, selectors.CHECK)
         node = state.node()
         found: dict[str, JsonObject] = {}
         for instance in state.services():
@@ -40,7 +40,7 @@ class CheckEndpoints:
 
     def register(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/check/register``."""
-        state = self._state_of(request)
+        state = self._state
         check, service = parse_agent_check(decode_definition(request.body))
         state.validate_checks([check])
         instance = state.service(service) if service else None
@@ -54,7 +54,7 @@ class CheckEndpoints:
         """Handle ``PUT /v1/agent/check/deregister/<id>``. Deregistration is idempotent."""
         if not rest:
             raise HttpError(500, "CheckID missing")
-        state = self._state_of(request)
+        state = self._state
         found = state.locate_check(rest)
         if found is None:
             raise NotFoundError(*NOTHING_TO_DO)
@@ -85,7 +85,7 @@ class CheckEndpoints:
         return self._heartbeat(request, rest, status, fields.text("Output"))
 
     def _heartbeat(self, request: Request, id_: str, status: str, output: str) -> Pending:
-        state = self._state_of(request)
+        state = self._state
         found = state.locate_check(id_)
         if found is not None:
             require_write(request.authorizer, state, found.instance)

@@ -1,4 +1,4 @@
-"""The routes of ``/v1/agent`` for one node's services and checks. An agent and a registry member both serve them."""
+"""The routes of ``/v1/agent`` for an agent's services and checks."""
 
 from collections.abc import Callable
 
@@ -6,7 +6,7 @@ from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import ZERO_TIME
 from quorate.consul.endpoints.agent.checks import CheckEndpoints
 from quorate.consul.endpoints.agent.services import ServiceEndpoints
-from quorate.consul.endpoints.agent.state import StateOf
+from quorate.consul.endpoints.agent.state import AgentState
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
@@ -22,7 +22,7 @@ def _unchanged(handler: Handler) -> Handler:
 
 def agent_endpoints(
     env: Environment,
-    state_of: StateOf,
+    state: AgentState,
     write: Wrapper = _unchanged,
     output_max: int = OUTPUT_MAX,
 ) -> dict[str, Endpoint]:
@@ -30,11 +30,11 @@ def agent_endpoints(
 
     Args:
         env: The clock for blocking queries.
-        state_of: Finds the state for a request.
+        state: The services and checks.
         write: Wraps the handlers that change it. They raise ``NotFoundError`` if the service or check is missing.
         output_max: The most bytes of a heartbeat's output that are kept.
     """
-    service, check = ServiceEndpoints(env, state_of), CheckEndpoints(state_of, output_max)
+    service, check = ServiceEndpoints(env, state), CheckEndpoints(state, output_max)
     version = json_response({"SHA": "", "BuildDate": ZERO_TIME, "HumanVersion": VERSION, "FIPS": ""})
     return {
         "/v1/agent/version": Endpoint("GET", lambda request, rest: version, public=True),

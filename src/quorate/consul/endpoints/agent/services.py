@@ -9,7 +9,7 @@ from typing import Any
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import Authorizer, denied, token_of
 from quorate.consul.catalog import selectors
-from quorate.consul.catalog.definitions import SOURCE, decode_definition, parse_service
+from quorate.consul.catalog.definitions import decode_definition, parse_service
 from quorate.consul.catalog.json import (
     NODE_MAINTENANCE,
     NODE_NO_REASON,
@@ -21,7 +21,7 @@ from quorate.consul.catalog.json import (
     checks_of,
 )
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import AgentState, StateOf, require_check_ids, respond_when_done
+from quorate.consul.endpoints.agent.state import AgentState, require_check_ids, respond_when_done
 from quorate.consul.errors import NOTHING_TO_DO, HttpError, NotFoundError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import BOOLEANS, has
@@ -45,15 +45,15 @@ _OLD_DEFINITION = {
 class ServiceEndpoints:
     """The agent's service endpoints. Each may raise HttpError."""
 
-    def __init__(self, env: Environment, state_of: StateOf) -> None:
+    def __init__(self, env: Environment, state: AgentState) -> None:
         self._env = env
-        self._state_of = state_of
+        self._state = state
 
     # ---- writes
 
     def register(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/service/register``."""
-        state = self._state_of(request)
+        state = self._state
         new = parse_service(decode_definition(request.body))
         state.validate_checks(new.checks)
         request.authorizer.require_write("service", new.service)
@@ -72,7 +72,7 @@ class ServiceEndpoints:
         """Handle ``PUT /v1/agent/service/deregister/<id>``. Deregistration is idempotent."""
         if not rest:
             raise HttpError(500, "ServiceID missing")
-        state = self._state_of(request)
+        state = self._state
         found = state.service(rest)
         if found is None:
             raise NotFoundError(*NOTHING_TO_DO)
@@ -83,7 +83,7 @@ class ServiceEndpoints:
         """Handle ``PUT /v1/agent/service/maintenance/<id>``."""
         if not rest:
             raise HttpError(400, "Missing service ID")
-        state, enable = self._state_of(request), _enable(request)
+        state, enable = self._state, _enable(request)
         found = state.service(rest)
         if found is None:
             raise NotFoundError(404, f'No service registered with ID "{rest}"')
@@ -93,7 +93,7 @@ class ServiceEndpoints:
 
     def node_maintenance(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/maintenance``."""
-        state, enable = self._state_of(request), _enable(request)
+        state, enable = self._state, _enable(request)
         request.authorizer.require("node", state.node().name, write=True)
         if not enable:
             return respond_when_done(partial(state.remove_check, None, NODE_MAINTENANCE))
@@ -109,24 +109,23 @@ class ServiceEndpoints:
         """Handle ``GET /v1/agent/services``."""
         predicate = filter_of(request, selectors.SERVICE)
         found: dict[str, JsonObject] = {}
-        services = sorted(self._state_of(request).services(), key=_order)
+        services = sorted(self._state.services(), key=lambda one: one.id)
         readable = [one for one in services if request.authorizer.allows("service", one.service)]
         for one in readable:
             entry = agent_service_json(one)
             if predicate is None or predicate(entry):
-                # The ID of a Eureka instance is unique only within its service.
-                found[entry["ID"] if entry["ID"] not in found else f"{one.service}:{one.id}"] = entry
+                found[one.id] = entry
         return mark_filtered(request, json_response(found), len(readable) < len(services))
 
     def service(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/agent/service/<id>``, a blocking query on the content hash."""
-        return _ServiceQuery(self._env, self._state_of(request), request, rest).start()
+        return _ServiceQuery(self._env, self._state, request, rest).start()
 
     def health_by_id(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/health/service/id/<id>``."""
         if not rest:
             raise HttpError(500, "Bad request: Missing serviceID")
-        state = self._state_of(request)
+        state = self._state
         found = state.service(rest)
         if found is None:
             missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
@@ -140,19 +139,14 @@ class ServiceEndpoints:
         """Handle ``GET /v1/agent/health/service/name/<name>``."""
         if not rest:
             raise HttpError(500, "Bad request: Missing service Name")
-        state = self._state_of(request)
+        state = self._state
         request.authorizer.require("service", rest)
-        instances = sorted((one for one in state.services() if one.service == rest), key=_order)
+        instances = sorted((one for one in state.services() if one.service == rest), key=lambda one: one.id)
         found = [_health(one, state.node(), request.authorizer) for one in instances]
         if not found:
             return _health_response(request, 404, [], f"ServiceName {rest} Not Found")
         status = max((entry["AggregatedStatus"] for entry in found), key=list(_STATUSES).index)
         return _health_response(request, _STATUSES[status], found, status)
-
-
-def _order(instance: Instance) -> tuple[str, bool, str]:
-    """Sort by ID. For equal IDs, Consul registrations come first."""
-    return instance.id, instance.source != SOURCE, instance.service
 
 
 def _health(found: Instance, node: Node, authorizer: Authorizer) -> JsonObject:

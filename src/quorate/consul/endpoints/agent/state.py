@@ -1,7 +1,6 @@
 """The interface between the handlers of ``/v1/agent`` and the services and checks of one node.
 
-An agent implements it with its local state. A registry member implements it over the catalog, for a client that has no
-agent. The handlers parse requests and check ACLs; an implementation stores records and runs checks.
+``agent.state`` implements it. The handlers parse requests and check ACLs; the agent stores records and runs checks.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -10,7 +9,7 @@ from typing import NamedTuple, Protocol
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import respond_later
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Response
 from quorate.registry.state.records import Check, Instance, Node
 
 Done = Callable[[str], None]
@@ -74,10 +73,6 @@ class AgentState(Protocol):
 
     def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
         """Set a TTL check's status and output, and restart its TTL."""
-
-
-StateOf = Callable[[Request], AgentState]
-"""Returns the state of the node that a request is about. An agent always returns its own."""
 
 
 def require_write(authorizer: Authorizer, state: AgentState, instance: Instance | None) -> None:

@@ -169,7 +169,7 @@ class QueryEndpoints:
             nodes = acl_filter.instances(authorizer, nodes)
         self._backend.env.random.shuffle(nodes)
         if near := request.argument("near") or service["Near"]:
-            nodes = nearest_first(self._backend, request, near, nodes)
+            nodes = nearest_first(request, near, nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
         result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **self._meta(request)}
         return mark_filtered(request, self._respond(request, result), len(nodes) < len(found))

@@ -1,0 +1,164 @@
+"""The Consul servers of a test cluster, which also serve Eureka's API."""
+
+import json
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.client import HTTPConnection, HTTPSConnection
+from typing import Any, Final
+from urllib.parse import quote
+
+from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services.consul import STATUS_PATH
+from quorate.common.address import split_host_port
+from quorate.common.time_units import SECOND
+from quorate.testing.blocking_client import TIMEOUT
+from quorate.testing.members import HostsService, wait_for
+
+_CONCURRENCY: Final = 32
+"""The number of concurrent deregistrations, which share log entries."""
+
+
+class RegistryService(HostsService):
+    """Consul's server agents. Consul clients connect to ``consul``, and Curator clients to the ZooKeeper ensemble.
+
+    ``faults`` applies to the APIs of Consul and Eureka.
+    """
+
+    name = "consul"
+
+    @property
+    def _host(self) -> str:
+        return split_host_port(self.addresses[0])[0]
+
+    @property
+    def consul(self) -> str:
+        """The addresses of Consul's API, as ``host:port,host:port,…``. ``/v1/agent`` is local to each of them."""
+        return self.hosts
+
+    @property
+    def eureka(self) -> Sequence[str]:
+        """The service URLs for Eureka clients. With ACLs, they contain the token."""
+        login = f"admin:{quote(self.token, safe='')}@" if self.token else ""
+        ports = [member.ports.get("eureka") or member.ports["http"] for member in self.members]
+        return [f"{self._scheme}://{login}{self._host}:{port}/eureka/" for port in ports]
+
+    @property
+    def token(self) -> str | None:
+        """The management token, or None without ACLs."""
+        return self._credentials.get("token")
+
+    @property
+    def _scheme(self) -> str:
+        return "https" if self.ca_file else "http"
+
+    def _single_port(self) -> int:
+        """Return the HTTP port for a client that takes only one address: that of a running follower, if any."""
+        leading = self._leading()
+        return min(self.members, key=lambda member: (not member.pid, member in leading)).ports["http"]
+
+    def py_consul_config(self) -> dict[str, Any]:
+        """Return the arguments for py-consul: ``Consul(**registry.py_consul_config())``.
+
+        py-consul takes only one address. It gets that of a follower, so that a test can kill the leader.
+        """
+        return {
+            "host": self._host,
+            "port": self._single_port(),
+            "token": self.token,
+            "scheme": self._scheme,
+            "verify": self.ca_file or True,
+            "cert": self.certificate_file and (self.certificate_file, self.key_file),
+        }
+
+    def env(self) -> dict[str, str]:
+        """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply.
+
+        That variable names one member, and ``CONSUL_HOSTS`` all. ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` is for Spring
+        Cloud.
+        """
+        values = {
+            "CONSUL_HOSTS": self.consul,
+            "CONSUL_HTTP_ADDR": f"{self._scheme}://{self._host}:{self._single_port()}",
+            "CONSUL_HTTP_TOKEN": self.token,
+            "CONSUL_CACERT": self.ca_file,
+            "CONSUL_CLIENT_CERT": self.certificate_file,
+            "CONSUL_CLIENT_KEY": self.key_file,
+            "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE": ",".join(self.eureka),
+        }
+        return {name: value for name, value in values.items() if value}
+
+    def advance(self, seconds: float) -> None:
+        """Advance the clock, expiring the sessions, TTL checks and Eureka leases whose time has passed."""
+        super().advance(seconds)
+        # This write is ordered after the servers' expiries in the log.
+        self._request(self.leader.ports["http"], "DELETE", "/v1/kv/quorate/advance")
+        for row in self._control.request("members"):
+            if row["address"] in self.addresses and row["serves"] and not row["lost"]:
+                wait_for(partial(self._is_synced, row["ports"]["http"]), f"{row['name']} did not update the catalog")
+
+    def _is_synced(self, port: int) -> bool:
+        """Return whether the catalog shows the checks of an agent with their current status."""
+        node = self._request(port, "GET", "/v1/agent/self")["Config"]["NodeName"]
+        local = self._request(port, "GET", "/v1/agent/checks").values()
+        listed = {one["CheckID"]: one["Status"] for one in self._request(port, "GET", f"/v1/health/node/{node}")}
+        listed.pop("serfHealth", None)
+        return listed == {one["CheckID"]: one["Status"] for one in local}
+
+    def _request(self, port: int, method: str, path: str, body: Any = None) -> Any:
+        """Send a request to the member with this HTTP port, and return its JSON. Raises ClusterError."""
+        context = self.ssl_context()
+        connection = (
+            HTTPSConnection(self._host, port, timeout=TIMEOUT / SECOND, context=context)
+            if context
+            else HTTPConnection(self._host, port, timeout=TIMEOUT / SECOND)
+        )
+        headers = {"X-Consul-Token": self.token} if self.token else {}
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+        finally:
+            connection.close()
+        if response.status != 200:
+            raise ClusterError(f"{method} {path}: {response.status} {text}")
+        return json.loads(text) if text else None
+
+    def _remains(self) -> object:
+        get = partial(self._request, self.leader.ports["http"], "GET")
+        paths = ["query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
+        nodes = {node["Node"] for node in get("/v1/catalog/nodes?consistent")}
+        checks = {(check["Node"], check["CheckID"], check["Status"]) for check in get("/v1/health/state/any")}
+        return nodes, checks, get(STATUS_PATH)["lock_delays"], [get(f"/v1/{path}") for path in paths]
+
+    def reset(self) -> None:
+        """Delete all keys and sessions, all instances and checks, and the nodes that clients have registered."""
+        leader = partial(self._request, self.leader.ports["http"])
+        # The keys go first, because the end of a session would start the lock delay of those that it holds.
+        leader("DELETE", "/v1/kv/?recurse=true")
+        for session in leader("GET", "/v1/session/list"):
+            leader("PUT", f"/v1/session/destroy/{session['ID']}")
+        with ThreadPoolExecutor(_CONCURRENCY) as threads:
+            # An agent would register its own services and checks again.
+            for agent in [partial(self._request, member.ports["http"]) for member in self.members if member.pid]:
+                for kind in ("service", "check"):
+                    paths = [f"/v1/agent/{kind}/deregister/{quote(id_)}" for id_ in agent("GET", f"/v1/agent/{kind}s")]
+                    list(threads.map(partial(agent, "PUT"), paths))
+            servers = {f"node-{number}" for number in range(1, len(self.members) + 1)}
+            own = {("consul", node, "consul") for node in servers}
+            # Eureka instances in different services may share an ID, and each request removes only one of them.
+            instances = Counter(
+                (found["Node"], found["ServiceID"])
+                for service in leader("GET", "/v1/catalog/services")
+                for found in leader("GET", f"/v1/catalog/service/{quote(service)}")
+                if (service, found["Node"], found["ServiceID"]) not in own
+            )
+
+            def remove(instance: tuple[str, str]) -> None:
+                for _ in range(instances[instance]):
+                    leader("PUT", "/v1/catalog/deregister", {"Node": instance[0], "ServiceID": instance[1]})
+
+            list(threads.map(remove, instances))
+        for node in {node["Node"] for node in leader("GET", "/v1/catalog/nodes")} - servers:
+            leader("PUT", "/v1/catalog/deregister", {"Node": node})
