@@ -114,15 +114,27 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
             loop.run_forever()
     finally:
         manager.close()
-        environment.close()
-        # Run one more iteration, so that cancelled tasks finish and closing sockets send their queued data.
-        loop.call_soon(loop.stop)
-        loop.run_forever()
+        _end_tasks(loop)
         asyncio.set_event_loop(None)
         loop.close()
         for number, handler in before.items():
             signal.signal(number, handler)
     return status
+
+
+def _end_tasks(loop: asyncio.AbstractEventLoop) -> None:
+    """Cancel all tasks, such as connection attempts and the starts of scripts, and run the loop until they have ended.
+
+    The loop runs at least once, so that closing sockets send their queued data.
+    """
+    while True:
+        # A timer or a callback may have started another task in the previous iteration.
+        for task in asyncio.all_tasks(loop):
+            task.cancel()
+        loop.call_soon(loop.stop)
+        loop.run_forever()
+        if not asyncio.all_tasks(loop):
+            return
 
 
 def _environment(loop: asyncio.AbstractEventLoop) -> AsyncioEnvironment:

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from quorate.runtime.net import tls_stream
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
+from quorate.runtime.process.scripts import Script
 
 __all__ = ["harness"]
 
@@ -429,6 +431,30 @@ class TestRun:
 
         assert run(main) == 0
         assert "in a timer" in caplog.text
+
+    @pytest.mark.parametrize("iterations", range(6))
+    def test_checks_in_progress_end_before_the_loop_closes(
+        self, iterations: int, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        tasks: list[asyncio.Task[object]] = []
+
+        def main(env: AsyncioEnvironment) -> Stopper:
+            def stop(stopped: Callable[[], None]) -> None:
+                for host in ("127.0.0.1", "localhost"):
+                    env.connect(host, server.getsockname()[1], Recorder(), HOUR)
+                Script(env.loop, ["sleep", "600"], None, 1, lambda *_: None).cancel()
+                tasks.extend(asyncio.all_tasks(env.loop))
+                for _ in range(iterations):
+                    stopped = partial(env.call_soon, stopped)
+                stopped()
+
+            env.call_soon(lambda: env.end(0))
+            return stop
+
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            assert run(main) == 0
+        assert [task.done() for task in tasks] == [True] * 3
+        assert "ERROR" not in caplog.text
 
     def test_exception_in_main_propagates(self) -> None:
         def main(env: AsyncioEnvironment) -> Stopper:
