@@ -16,8 +16,6 @@ HEDGE_DELAY: Final = 1 * SECOND
 """The time after which a heartbeat also goes to all other servers, so that one failed server cannot fail the agent."""
 HEARTBEAT_TIMEOUT: Final = 4 * SECOND
 """Half of ``SERF_TTL``, so that a heartbeat that hangs is sent again in time."""
-ADOPTION_DELAY: Final = 3 * SECOND
-"""The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
 REBALANCE_INTERVAL: Final = 2 * MINUTE
 """An agent moves to another server after one to two times this long, so that a restarted server gets its share.
 

@@ -270,6 +270,35 @@ def test_an_agent_remembers_its_servers_and_refuses_another_cluster() -> None:
     cluster.world.until(lambda: agent.link.pool.healthy)
 
 
+@pytest.mark.parametrize("join", ["consul join", "retry_join"])
+def test_an_agent_enters_a_cluster_that_has_replaced_its_own_only_by_a_join(join: str) -> None:
+    cluster, agent = settled()
+    cluster.kill()
+    for server in cluster.servers:
+        server.disk = server.new_disk()
+    cluster.start()
+    cluster.world.advance(10)
+    assert (agent.link.pool.current, serf(cluster.servers[0])) == (None, "")
+    if join == "consul join":
+        agent.put("/v1/agent/join/10.1.0.2")
+    else:
+        agent.kill()
+        agent.start()
+    cluster.world.until(lambda: web(cluster.servers[0]), 2)
+
+
+def test_retry_join_does_not_take_an_agent_from_a_cluster_that_responds() -> None:
+    cluster, agent = settled()
+    neighbor = Cluster(cluster.world, 2)
+    agent.kill()
+    agent.config = agent.config._replace(retry_join=(("10.2.0.1", PORT),))
+    for server in cluster.servers:
+        server.hang(1.5)
+    agent.start()
+    cluster.world.until(lambda: agent.link.pool.healthy)
+    assert not serf(neighbor.servers[0])
+
+
 def test_an_agent_that_has_left_joins_the_cluster_that_its_configuration_names() -> None:
     cluster, agent = settled()
     neighbor = Cluster(cluster.world, 2)
@@ -408,13 +437,9 @@ def test_output_is_deferred_and_an_idle_agent_writes_nothing() -> None:
     cluster.world.until(lambda: (found := web(server)) and found.checks[0].output == "later", 14)
 
 
-@pytest.mark.parametrize("data_lost", [False, True])
-def test_an_agent_survives_an_outage_of_all_servers(data_lost: bool) -> None:
+def test_an_agent_survives_an_outage_of_all_servers() -> None:
     cluster, agent = settled()
     cluster.kill()
-    if data_lost:
-        for server in cluster.servers:
-            server.disk = server.new_disk()
     cluster.world.advance(20)
     agent.put(REGISTER, {"Name": "db"})
     assert agent.request("GET", "/v1/catalog/nodes").status == 500

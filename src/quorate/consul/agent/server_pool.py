@@ -34,6 +34,9 @@ _NOT_ACCEPTED: Final[dict[str, Any]] = {
     "accepted": False,
     "fingerprint": 0,
 }
+_OTHER_CLUSTER: Final = (
+    "it belongs to another cluster than the one that this agent has joined; if that one is gone, run `consul join`"
+)
 LOCAL: Final = ""
 """The address of the server in the agent's own process."""
 
@@ -110,7 +113,8 @@ class ServerPool:
         """True until a server accepts a heartbeat of this round."""
         self._widened = False
         """True once all servers have been tried in this round."""
-        self._heard_at = env.now()
+        self._joining = True
+        """True until a server of the agent's cluster has responded since the start."""
         self._rebalance_at = 0
         self._hedge_delay = timings.HEDGE_DELAY
         self._stopped = False
@@ -233,12 +237,12 @@ class ServerPool:
         if not isinstance(found, str) and self._cluster and found["cluster"] != self._cluster:
             server.cluster = found["cluster"]
             if self._may_adopt(server):
-                log.warning("the servers have a new cluster ID, so they have lost their data: registering again")
+                log.warning("joining another cluster than before: registering again")
                 self._cluster = server.cluster
                 self._probe(server)
                 return
             if server.cluster:
-                found = "it belongs to another cluster than the one that this agent has joined"
+                found = _OTHER_CLUSTER
             elif server.address not in (LOCAL, *self.known):
                 found = "it has no leader"
         error = found if isinstance(found, str) else ""
@@ -259,15 +263,18 @@ class ServerPool:
             joined(error)
 
     def _may_adopt(self, server: Server) -> bool:
-        """Return whether the server's cluster has replaced the agent's, and is not just a neighbor."""
+        """Return whether the agent was told to join the server's cluster, and has no server in its own.
+
+        Silence alone is no reason, because an outage looks the same as the loss of all servers. As in Consul,
+        ``retry_join`` counts only at the start. One of its addresses may have passed to a neighbor, so most must agree.
+        """
         if not server.cluster:
             return False
-        if server.address == LOCAL or (server.joins and self.current is None):
+        if server.address == LOCAL or (server.joins and self.current in (None, server)):
             return True
-        return self._env.now() - self._heard_at >= timings.ADOPTION_DELAY and any(
-            2 * sum(self._servers[address].cluster == server.cluster for address in group) > len(group)
-            for group in (self._seeds, self.known)
-        )
+        remembered = [self._servers[address] for address in self.known if address != server.address]
+        agreeing = sum(self._servers[address].cluster == server.cluster for address in self._seeds)
+        return self._joining and all(one.error for one in remembered) and 2 * agreeing > len(self._seeds)
 
     def _failed(self, server: Server, error: str) -> None:
         if error != server.error:
@@ -288,7 +295,7 @@ class ServerPool:
     def _responded(self, server: Server, found: Mapping[str, Any]) -> None:
         server.error, server.cluster = "", found["cluster"]
         if server.cluster:
-            self._cluster, self._heard_at, self.acls = server.cluster, self._env.now(), found["acls"]
+            self._cluster, self._joining, self.acls = server.cluster, False, found["acls"]
         if server.address != LOCAL and (found["accepted"] or not self.known):
             self.known = _addresses(found["servers"]) or self.known
         state = {"cluster": self._cluster, "servers": self.known, "acls": self.acls}
