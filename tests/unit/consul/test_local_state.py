@@ -346,6 +346,35 @@ def test_a_reload_replaces_only_the_definitions_from_files() -> None:
     assert host.ids() == ["api", "new", "web"]
 
 
+@pytest.mark.parametrize("at_start", [False, True])
+@pytest.mark.parametrize("large", ["service", "node check", "service with check", "service with check from the API"])
+def test_files_cannot_define_what_would_keep_a_failure_from_the_catalog(large: str, at_start: bool) -> None:
+    half = "x" * 300_000
+    web, check = {"Name": "web", "Tags": [half]}, {"Name": "c", "TTL": "1h", "Notes": half, "ServiceID": "web"}
+    host = Host(files({"Name": "web"}))
+    if large.endswith("API"):
+        host.write(host.state.add_check, WEB, HEARTBEAT._replace(notes=half), "")
+    config = {
+        "service": files(web | {"Tags": [half * 2]}),
+        "node check": files(checks=(check | {"Notes": half * 2, "ServiceID": ""},)),
+        "service with check": files(web, checks=(check,)),
+        "service with check from the API": files(web),
+    }[large]
+    before = list(host.state.services())
+    apply = host.restart if at_start else lambda config: host.state.reload(config, *parse_definitions(config))
+    with pytest.raises(ConfigError, match=r"\.hcl:\d+: .* is too large"):
+        apply(config)
+    assert at_start or list(host.state.services()) == before
+
+
+def test_a_reload_may_replace_one_large_check_with_another() -> None:
+    check = {"TTL": "1h", "Notes": "x" * 300_000, "ServiceID": "web"}
+    old, new = (files({"Name": "web"}, checks=(check | {"Name": name},)) for name in ("old", "new"))
+    host = Host(old)
+    host.state.reload(new, *parse_definitions(new))
+    assert (host.result("old"), host.result("new")) == (None, (CRITICAL, ""))
+
+
 def test_additions_to_a_service_from_a_file_last_as_long_as_its_definition() -> None:
     config = files({"Name": "web"})
     host = Host(config)

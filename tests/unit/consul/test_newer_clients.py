@@ -79,7 +79,7 @@ def test_auth_methods_are_not_implemented(path: str) -> None:
 def test_services_from_files_use_the_registration_token_from_the_api() -> None:
     cluster = secured()
     agent = cluster.agent("a", acl=AclConfig(True))
-    web = ServiceDefinition(parse_service(decode_definition(b'{"Name": "web"}')), "")
+    web = ServiceDefinition(parse_service(decode_definition(b'{"Name": "web"}')), "", "web.hcl:1")
     agent.run(lambda: agent.agent.reload(agent.agent.config, ([web], [])))
     cluster.world.advance(3)
     assert agent.get("/v1/catalog/service/web", "root") == []

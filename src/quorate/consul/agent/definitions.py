@@ -22,7 +22,7 @@ def parse_definitions(config: AgentConfig) -> Definitions:
         with _decoded(definition, "service") as fields:
             instance = parse_service(fields)
             _check_scripts(instance.checks, config)
-        services.append(ServiceDefinition(instance, definition.token))
+        services.append(ServiceDefinition(instance, definition.token, definition.source))
     for definition in config.checks:
         with _decoded(definition, "check") as fields:
             check, service = parse_agent_check(fields)

@@ -51,10 +51,11 @@ RecordListener = Callable[[str, Record | None, Record | None], None]
 
 
 class ServiceDefinition(NamedTuple):
-    """A service from a configuration file."""
+    """A service from a configuration file. ``source`` is its place in the files."""
 
     instance: Instance
     token: str
+    source: str
 
 
 class CheckDefinition(NamedTuple):
@@ -154,8 +155,7 @@ class LocalState:
     def add_service(self, instance: Instance, keep_checks: bool, token: str, done: Done) -> None:
         """Add or replace a service, unless it is too large for the catalog."""
         before = self._services.get(instance.id) if keep_checks else None
-        kept = [check for check in (before.checks if before else ()) if instance.check(check.id) is None]
-        if error := _size_error(instance._replace(checks=(*instance.checks, *kept))):
+        if error := _size_error(instance, before.checks if before else ()):
             done(error)
             return
         self._add_service(instance, keep_checks, _Origin(token, from_file=False))
@@ -176,7 +176,7 @@ class LocalState:
 
     def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
         """Add or replace a check, unless that makes it or its service too large for the catalog."""
-        if error := _size_error((instance or Node("")).with_check(check)):
+        if error := _size_error((instance or Node("")).with_check(check), ()):
             done(error)
             return
         self._add_check(NODE if instance is None else instance.id, check, _Origin(token, from_file=False))
@@ -268,6 +268,8 @@ class LocalState:
         for id_, entry in journal.take("check/").items():
             if id_ not in self._holders:
                 self._restore_check(check_from_fields(entry["record"]), entry)
+        # The stored checks were not known to ``reload``.
+        self._check_sizes(services, checks)
         for id_, entry in journal.take("maintenance/").items():
             self._set_maintenance(id_, entry["reason"] if id_ in self._services else None)
         for id_, entry in journal.take("ttl/").items():
@@ -292,7 +294,8 @@ class LocalState:
         """Replace the node's metadata and all definitions from files. Checks that remain keep their status.
 
         Raises:
-            ConfigError: A check names a service that does not exist. Nothing has changed.
+            ConfigError: A check names a service that does not exist, or a definition is too large for the catalog.
+                Nothing has changed.
         """
         defined = {one.instance.id for one in services}
         obsolete = [id_ for id_, origin in self._service_origins.items() if origin.from_file and id_ not in defined]
@@ -300,12 +303,13 @@ class LocalState:
         for one in checks:
             if one.service not in known:
                 raise ConfigError(f'check "{one.check.id}": ServiceID "{one.service}" does not exist', one.source)
+        self._check_sizes(services, checks)
         self._config = config
         self._store(NODE, _configured(self._node, config))
         kept = {one.check.id for one in checks} | {check.id for one in services for check in one.instance.checks}
         for id_ in [id_ for id_, origin in self._check_origins.items() if origin.from_file and id_ not in kept]:
             self._remove_check(id_)
-        for instance, token in services:
+        for instance, token, _ in services:
             again = tuple(
                 check._replace(status="") if check.id in self._holders else check for check in instance.checks
             )
@@ -314,6 +318,22 @@ class LocalState:
             self._add_check(one.service, one.check, _Origin(one.token, from_file=True))
         for id_ in obsolete:
             self._remove_service(id_)
+
+    def _check_sizes(self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]) -> None:
+        """Raise ConfigError unless each record fits into the catalog with these definitions and the API's checks."""
+        planned = {one.instance.id: (one.instance, one.source) for one in services}
+        for one in checks:
+            if one.service != NODE:
+                if one.service not in planned:
+                    planned[one.service] = self._services[one.service]._replace(checks=()), one.source
+                instance, source = planned[one.service]
+                planned[one.service] = instance.with_check(one.check), source
+            elif error := _size_error(Node("").with_check(one.check), ()):
+                raise ConfigError(f'check "{one.check.id}": {error}', one.source)
+        for id_, (instance, source) in planned.items():
+            present = self._services[id_].checks if id_ in self._services else ()
+            if error := _size_error(instance, [one for one in present if not self._check_origins[one.id].from_file]):
+                raise ConfigError(f'service "{id_}" with its checks: {error}', source)
 
     # ---- changes of memory and journal
 
@@ -412,11 +432,14 @@ class LocalState:
             changed()
 
 
-def _size_error(record: Record) -> str:
-    """Return an error text if the servers might refuse the record, and with it each later status of its checks."""
-    checks = tuple([check._replace(output="") for check in record.checks])
-    size = len(pack(for_catalog(record._replace(checks=checks), "")))
-    return f"the definition is too large: {size} bytes, expected at most {RECORD_MAX}" if size > RECORD_MAX else ""
+def _size_error(record: Record, kept: Sequence[Check]) -> str | None:
+    """Return an error text if the servers might refuse the record, and with it each later status of its checks.
+
+    The record also gets the ``kept`` checks, unless it has others with their IDs.
+    """
+    checks = {check.id: check._replace(output="") for check in (*kept, *record.checks)}
+    size = len(pack(for_catalog(record._replace(checks=tuple(checks.values())), "")))
+    return f"the definition is too large: {size} bytes, expected at most {RECORD_MAX}" if size > RECORD_MAX else None
 
 
 def _configured(node: Node, config: AgentConfig) -> Node:
