@@ -100,8 +100,8 @@ async def _fill(at: Mapping[str, str]) -> None:
         await store.put(b"binary/\xff\0", b"behind a binary key")
         await asyncio.gather(*[store.put(f"shop/stock/{number:03}", b"1") for number in range(60)])
     consul = ConsulInspector(at["consul"], timeout=60)
-    for key in ("shop/config", "shop/stock/001"):
-        await consul.put(key, DOCUMENT, 0, 0)
+    for path in ("shop/config", "shop/stock/001"):
+        await consul.put(path, DOCUMENT, 0, 0)
     # Consul refuses unprintable characters in a path.
     await consul.put("shop/" + "".join(filter(str.isprintable, HOSTILE)), b"", 0, 0)
     async with RegistryClient(at["consul"], timeout=60) as registry:
