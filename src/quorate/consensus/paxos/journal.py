@@ -453,14 +453,14 @@ class _Reader:
     """An iterator over the (offset, kind, body) records of one segment.
 
     After the iteration, ``end`` is the offset after the last complete record, or 0 if the header never became durable.
-    ``torn`` describes the data after it, and is empty if there is none.
+    ``torn`` describes the data after it, and is None if there is none.
     """
 
     def __init__(self, disk: Disk, path: str, shown: str, number: int) -> None:
         self.shown = shown
         self.size = disk.size(path)
         self.end = 0
-        self.torn = ""
+        self.torn: str | None = None
         self._data = disk.read(path)
         self._number = number
 
@@ -488,7 +488,7 @@ class _Reader:
         head = self._data[: HEADER.size]
         expected = HEADER.pack(MAGIC, VERSION, self._number)
         if head != expected and expected.startswith(head.rstrip(b"\0")):
-            self.torn = "no header" if self._data.strip(b"\0") else ""
+            self.torn = "no header" if self._data.strip(b"\0") else None
             return False
         if len(head) < HEADER.size or not head.startswith(MAGIC):
             raise UsageError(f"{self.shown} is not a journal: it begins with {head[:8]!r}")
