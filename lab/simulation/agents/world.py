@@ -10,7 +10,7 @@ from uuid import UUID
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.disk.volumes import WatermarkedVolumes
+from lab.simulation.engine.disk.volumes import SuperblockVolumes
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import http_formatters
@@ -93,7 +93,7 @@ class World(servers.World):
         for sid in self.clients:
             machine = self.machine(f"a{sid}", f"10.0.0.{sid}", f"machine {sid}")
             stream = RandomStream(seed, f"watermark {sid}")
-            self.register_member(sid, machine, WatermarkedVolumes(machine, [], [], self.scheduler, stream))
+            self.register_member(sid, machine, SuperblockVolumes(machine, [], [], self.scheduler, stream))
         for sid in self.member_ids:
             self._add_agent_disk(sid)
         self.sid_of = {self.machines[sid].name: sid for sid in self.member_ids}
@@ -104,7 +104,7 @@ class World(servers.World):
         disk = VirtualDisk(self.scheduler, RandomStream(seed, f"disk {sid} agent"), files, self.options["disk_latency"])
         disk.make_folder(FOLDER)
         stream = RandomStream(seed, f"watermark {sid}")
-        self.disks[sid] = WatermarkedVolumes(
+        self.disks[sid] = SuperblockVolumes(
             self.machines[sid], [*others.files, files], [*others.disks, disk], self.scheduler, stream
         )
 

@@ -14,7 +14,7 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.run import Run
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import CONFLICT, World
-from quorate.consensus.watermark import DELAY
+from quorate.consensus.superblock import DELAY
 from quorate.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_command
 
 KINDS = ("empty", "old", "one empty")
@@ -120,7 +120,7 @@ class Amnesia:
 
     def _files(self, sid: int) -> list[VirtualFiles]:
         volumes = self._world.disks[sid]
-        return [*volumes.files, volumes.watermark.files]
+        return [*volumes.files, volumes.superblock.files]
 
     def _image(self, sid: int) -> _Image:
         return copy.deepcopy([vars(files) for files in self._files(sid)])

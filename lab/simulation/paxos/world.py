@@ -18,7 +18,7 @@ from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.cluster import Cluster
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.disk.volumes import WatermarkedVolumes
+from lab.simulation.engine.disk.volumes import SuperblockVolumes
 from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.result import InvariantError
 from lab.simulation.engine.scheduler import RandomStream
@@ -142,7 +142,7 @@ class HostIncarnation:
             settings,
             self._service,
             lambda reason: world.stopped(self, reason),
-            watermark_disk=world.disks[self.sid].watermark,
+            superblock_disk=world.disks[self.sid].superblock,
         )
         if not world.forgetful:
             self._check(host.group)
@@ -244,7 +244,7 @@ class _Observer:
         self._serve(sid, body)
 
 
-class World(Cluster[HostIncarnation, WatermarkedVolumes]):
+class World(Cluster[HostIncarnation, SuperblockVolumes]):
     """A cluster whose members form a Paxos group."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
@@ -279,7 +279,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
                 for name in ("journal", "snapshots")
             ]
             stream = RandomStream(seed, f"watermark {sid}")
-            self.register_member(sid, machine, WatermarkedVolumes(machine, [files], disks, self.scheduler, stream))
+            self.register_member(sid, machine, SuperblockVolumes(machine, [files], disks, self.scheduler, stream))
 
     @property
     def member_ids(self) -> Sequence[int]:

@@ -2,7 +2,7 @@
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import BitFlip, VirtualFiles
-from lab.simulation.engine.disk.volumes import WatermarkedVolumes
+from lab.simulation.engine.disk.volumes import SuperblockVolumes
 from lab.simulation.engine.machine import Machine
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.world import World
@@ -11,7 +11,7 @@ from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
 
 
-class MemberDisks(WatermarkedVolumes):
+class MemberDisks(SuperblockVolumes):
     """The log disk and the data disk. ``trusted`` is False while a file may contain a flipped bit.
 
     With ``configured``, a third disk holds zoo.cfg. It has all faults except wipes and bit flips.

@@ -27,7 +27,7 @@ from lab.simulation.zookeeper.member import (
 )
 from lab.simulation.zookeeper.roster import MOVED, Roster, server_line
 from lab.simulation.zookeeper.trace_format import FORMATTERS
-from quorate.consensus.watermark import Watermark
+from quorate.consensus.superblock import Superblock
 from quorate.consensus.zab.configuration import Configuration, PeerType
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.messages import (
@@ -58,8 +58,8 @@ from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.persistence.term_file import TermFile
-from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.member import ZooKeeperMember
@@ -103,8 +103,8 @@ class MemberIncarnation:
         settings = StoreSettings(
             preallocate=config.preallocate, snap_count=config.snap_count, snapshot_turn=world.options["snapshot_turn"]
         )
-        file = Watermark(env, world.disks[self.sid].watermark, self.sid, "")
-        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
+        file = Superblock(env, world.disks[self.sid].superblock, self.sid, "")
+        store = Store(log_disk, data_disk, env, settings, HistorySuperblock(file, config.voter))
         report = MemberStatus(config, "", {}, usage, host_environment)
         member = ZooKeeperMember(
             env,

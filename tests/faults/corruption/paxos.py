@@ -11,7 +11,7 @@ from tests.support.processes import wait_until
 
 REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
 _SEGMENTS = {"oldest segment": 0, "middle segment": 1, "newest segment": -1}
-_WATERMARK = "quorate.watermark"
+_SUPERBLOCK = "quorate.superblock"
 
 
 class PaxosService(Service):
@@ -57,16 +57,16 @@ class PaxosService(Service):
         self.write(DAMAGED, 10)
         self.check(DAMAGED, ABSENT)
         self.process(ABSENT).kill()
-        wait_until(self._watermark_is_current, TIMEOUT, "the watermark reaches the end of the journal")
+        wait_until(self._superblock_is_current, TIMEOUT, "the superblock has the end of the journal")
         self.save()
 
     def _grow(self) -> None:
         self.fill()
         self.check(DAMAGED)
 
-    def _watermark_is_current(self) -> bool:
+    def _superblock_is_current(self) -> bool:
         newest = self.file("newest segment")
-        position = struct.unpack_from(">IQ", self.file(_WATERMARK).read_bytes(), 22)
+        position = struct.unpack_from(">IQ", self.file(_SUPERBLOCK).read_bytes(), 22)
         return position == (int(newest.name, 16), self.records(newest)[-1])
 
 
@@ -139,10 +139,10 @@ MATRIX: Matrix = {
     ("snapshot", "old copy"): (first_snapshot, REFUSES, SNAPSHOT),
     ("snapshots", "delete"): (remove, REFUSES, MISSING),
     ("snapshots", "old copy"): (old_copy("first snapshot"), REFUSES, MISSING),
-    (_WATERMARK, "flip"): (flip(30), SERVES, "watermark: offset 0: "),
-    (_WATERMARK, "truncate"): (cut(30), SERVES, "watermark: offset 0: "),
-    (_WATERMARK, "delete"): (remove, SERVES, ""),
-    (_WATERMARK, "old copy"): (old_copy("before the last writes"), SERVES, ""),
+    (_SUPERBLOCK, "flip"): (flip(30), SERVES, "superblock: offset 0: "),
+    (_SUPERBLOCK, "truncate"): (cut(30), SERVES, "superblock: offset 0: "),
+    (_SUPERBLOCK, "delete"): (remove, SERVES, ""),
+    (_SUPERBLOCK, "old copy"): (old_copy("before the last writes"), SERVES, ""),
     (".", "delete"): (remove, ABSTAINS, ""),
     (".", "old copy"): (old_copy("before the last writes"), UNDETECTED, ""),
 }

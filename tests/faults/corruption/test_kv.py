@@ -23,7 +23,7 @@ IN_MAKE_TEST = (
     "newest segment: delete",
     "middle segment: truncate the last record",
     "snapshot: flip piece",
-    "quorate.watermark: flip",
+    "quorate.superblock: flip",
 )
 
 

@@ -120,7 +120,7 @@ _NUMBERED = {
     "newest snapshot": ("snapshot", -1),
     "older snapshot": ("snapshot", 0),
 }
-CURRENT, ACCEPTED, WATERMARK = "version-2/currentEpoch", "version-2/acceptedEpoch", "quorate.watermark"
+CURRENT, ACCEPTED, SUPERBLOCK = "version-2/currentEpoch", "version-2/acceptedEpoch", "quorate.superblock"
 MEMBERS = "version-2/quorate.members"
 
 
@@ -219,10 +219,10 @@ MATRIX: Matrix = {
     ("myid", "flip to no member"): (flip(0, 2), REFUSES, "myid:1: "),
     ("myid", "truncate"): (cut(0), REFUSES, "myid:1: "),
     ("myid", "delete"): (remove, REFUSES, "myid: the file is missing"),
-    (WATERMARK, "flip"): (flip(40), SERVES, "watermark: offset 0: "),
-    (WATERMARK, "truncate"): (cut(40), SERVES, "watermark: offset 0: "),
-    (WATERMARK, "delete"): (remove, SERVES, ""),
-    (WATERMARK, "old copy"): (old_copy("epoch-2"), SERVES, ""),
+    (SUPERBLOCK, "flip"): (flip(40), SERVES, "superblock: offset 0: "),
+    (SUPERBLOCK, "truncate"): (cut(40), SERVES, "superblock: offset 0: "),
+    (SUPERBLOCK, "delete"): (remove, SERVES, ""),
+    (SUPERBLOCK, "old copy"): (old_copy("epoch-2"), SERVES, ""),
     (MEMBERS, "flip"): (flip(40), SERVES, "members: offset 0: "),
     (MEMBERS, "truncate"): (cut(40), SERVES, "members: offset 0: "),
     (MEMBERS, "truncate to nothing"): (cut(0), SERVES, "members: offset 0: "),
@@ -242,7 +242,7 @@ IN_MAKE_TEST = (
     "newest snapshot: flip nodes",
     "version-2/currentEpoch: flip to a lower epoch",
     "myid: flip to another member",
-    "quorate.watermark: flip",
+    "quorate.superblock: flip",
 )
 
 

@@ -285,8 +285,8 @@ def test_copy_with_truncated_log_is_rejected(tmp_path: Path) -> None:
         cluster.kill(1, signal.SIGTERM)
     log.write_bytes(old)
     copy = (tmp_path / "kv/kv/1/data").rename(tmp_path / "copy")
-    assert "its watermark shows" in quorate("restore", "kv", tmp_path / "kv/1.toml", copy, status=1)
-    (copy / "quorate.watermark").unlink()
+    assert "its superblock shows" in quorate("restore", "kv", tmp_path / "kv/1.toml", copy, status=1)
+    (copy / "quorate.superblock").unlink()
     assert ": 1 keys; " in quorate("restore", "kv", tmp_path / "kv/1.toml", copy)
 
     with Ensemble([OURS], tmp_path / "zookeeper", {"preAllocSize": "64"}) as ensemble:

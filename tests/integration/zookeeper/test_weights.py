@@ -18,7 +18,7 @@ WEIGHTS = {"group.1": "1:2:3", "weight.1": "3", "tickTime": "500"}
 def replace_disk(member: Member) -> None:
     member.kill()
     member.wipe()
-    (member.folder / "quorate.watermark").unlink()
+    (member.folder / "quorate.superblock").unlink()
 
 
 def test_it_gets_the_data_back_after_its_disk_is_replaced(tmp_path: Path) -> None:

@@ -281,8 +281,8 @@ def _same_term_id(self: Host, ballot: int, voters: tuple[int, ...]) -> bytes:
 _recover = Journal.recover
 
 
-def _recover_without_decided(self: Journal, watermark: bytes = b"") -> tuple[GroupLog, list[str]]:
-    log, notes = _recover(self, watermark)
+def _recover_without_decided(self: Journal, durable_end: bytes = b"") -> tuple[GroupLog, list[str]]:
+    log, notes = _recover(self, durable_end)
     log.decided = 0
     return log, notes
 

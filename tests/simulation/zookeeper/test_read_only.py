@@ -100,7 +100,7 @@ def test_client_may_have_seen_counter_0_of_an_epoch_without_transactions() -> No
 
 
 def test_fuzzy_snapshot_is_completed_before_it_is_served() -> None:
-    """The mode was off while the snapshot was written, so the watermark has no committed zxid."""
+    """The mode was off while the snapshot was written, so the superblock has no committed zxid."""
     ensemble = Ensemble(1, local_sessions=True, snap_count=100_000)
     world = ensemble.world
     leader = world.leader()

@@ -14,7 +14,7 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.watermark import Watermark
+from quorate.consensus.superblock import Superblock
 from quorate.net.http.message import Pending, Request
 from quorate.runtime.process.usage import host_environment, usage
 from quorate.zookeeper.admin.commands import COMMAND_URL, AdminCommands
@@ -24,7 +24,7 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.persistence.watermark import HistoryWatermark
+from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.tree.data_tree import DataTree
 
@@ -51,8 +51,8 @@ class StandaloneServer:
         for disk in self.disks:
             disk.open(lambda call: self.machine.enter(env, call))
         config = MemberConfig("zoo.cfg", admin_privileged=True, admin_rate_limit=0)
-        watermark = HistoryWatermark(Watermark(env, self.disks[1], 0, ""), config.voter)
-        store = Store(self.disks[0], self.disks[1], env, StoreSettings(preallocate=4096), watermark)
+        superblock = HistorySuperblock(Superblock(env, self.disks[1], 0, ""), config.voter)
+        store = Store(self.disks[0], self.disks[1], env, StoreSettings(preallocate=4096), superblock)
         member_list = MemberListFile(self.disks[1], "")
         self.member = ZooKeeperMember(env, config, store, lambda *_: None, pytest.fail, member_list=member_list)
         report = MemberStatus(config, "", {}, usage, host_environment)

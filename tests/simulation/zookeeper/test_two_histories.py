@@ -75,7 +75,7 @@ class OperatedWorld(World):
         return [member.server.tree.nodes["/"].version if member and member.role.serving else -1 for member in members]
 
     def _volumes(self, sid: int) -> list[VirtualFiles]:
-        return [*self.disks[sid].files, self.disks[sid].watermark.files]
+        return [*self.disks[sid].files, self.disks[sid].superblock.files]
 
     def image(self, sid: int) -> Image:
         return deepcopy([vars(volume) for volume in self._volumes(sid)])
@@ -85,7 +85,7 @@ class OperatedWorld(World):
             vars(volume).update(saved)
 
     def rejoin(self, sid: int) -> None:
-        """Remove everything but the watermark, as ``quorate rejoin`` does."""
+        """Remove everything but the superblock, as ``quorate rejoin`` does."""
         for volume in self.disks[sid].files:
             volume.wipe()
 

@@ -113,10 +113,10 @@ class Volumes:
             disk.restore_speed()
 
 
-class WatermarkedVolumes(Volumes):
-    """The disks of a member that keeps a watermark (``consensus.watermark``).
+class SuperblockVolumes(Volumes):
+    """The disks of a member that keeps a superblock (``consensus.superblock``).
 
-    The watermark has its own fast volume. This is the adversarial case: the watermark becomes durable before any log
+    The superblock has its own fast volume. This is the adversarial case: the superblock becomes durable before any log
     write that it does not wait for. It survives half of all wipes, as when an operator removes only the log directory.
     """
 
@@ -129,18 +129,18 @@ class WatermarkedVolumes(Volumes):
         stream: RandomStream,
     ) -> None:
         super().__init__(machine, files, disks)
-        self.watermark = VirtualDisk(scheduler, stream, VirtualFiles(stream), 0)
+        self.superblock = VirtualDisk(scheduler, stream, VirtualFiles(stream), 0)
         self._stream = stream
 
     def wipe(self) -> None:
         super().wipe()
         if self._stream.chance(0.5):
-            self.watermark.files.wipe()
+            self.superblock.files.wipe()
 
     def open(self, env: SimulatedEnvironment) -> None:
         super().open(env)
-        self.watermark.open(lambda call: self._machine.enter(env, call))
+        self.superblock.open(lambda call: self._machine.enter(env, call))
 
     def crash(self, power_lost: bool) -> None:
         super().crash(power_lost)
-        self.watermark.crash(power_lost=power_lost)
+        self.superblock.crash(power_lost=power_lost)

@@ -32,8 +32,8 @@ from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, 
 from quorate.consensus.paxos.settings import ELECTION_TIMEOUT, PaxosSettings, default_heartbeat
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
+from quorate.consensus.superblock import DELAY, Superblock
 from quorate.consensus.terms import Term, TermHistory, Terms
-from quorate.consensus.watermark import DELAY, Watermark
 from quorate.errors import CorruptionError, RemoteProtocolError
 
 log = logging.getLogger(__name__)
@@ -157,7 +157,7 @@ class Host(Driver):
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
         *,
-        watermark_disk: Disk | None = None,
+        superblock_disk: Disk | None = None,
     ) -> None:
         """Recover the group from disk.
 
@@ -169,7 +169,7 @@ class Host(Driver):
             factory: Creates the empty service.
             failed: Called with the reason when this member must stop.
             role_changed: Called when the leader changes or becomes unknown.
-            watermark_disk: The disk for the journal's watermark, by default ``snapshot_disk``.
+            superblock_disk: The disk for the journal's superblock, by default ``snapshot_disk``.
         """
         super().__init__(env, failed)
         self._role_changed = role_changed
@@ -192,8 +192,8 @@ class Host(Driver):
         self.links = Links(
             env, settings.sid, settings.cluster, self, settings.election_timeout, settings.eager, settings.keys
         )
-        self._watermark = Watermark(env, watermark_disk or snapshot_disk, settings.sid, settings.folder)
-        self._marked = self._watermark.read()
+        self._superblock = Superblock(env, superblock_disk or snapshot_disk, settings.sid, settings.folder)
+        self._marked = self._superblock.read()
         found, notes = self.journal.recover(self._marked)
         for note in notes:
             log.warning("%s", note)
@@ -268,7 +268,7 @@ class Host(Driver):
 
     def _begin(self) -> None:
         if not self._marked:
-            self._watermark.store(self.journal.watermark(), self._cleaned)  # It also names the directory's owner.
+            self._superblock.store(self.journal.durable_end(), self._cleaned)  # It also names the directory's owner.
         self.journal.remove_old(self._cleaned)
         self.links.begin()
         self._refresh_addresses()
@@ -279,7 +279,7 @@ class Host(Driver):
             self._write([])
         super().stop()
         self.links.close()
-        self._watermark.flush()
+        self._superblock.flush()
 
     def role_changed(self) -> None:
         self._role_changed()
@@ -310,7 +310,7 @@ class Host(Driver):
         self._unstored, self._store_at = False, NEVER
 
         def written() -> None:
-            self._watermark.advance(self.journal.watermark, self._cleaned)
+            self._superblock.advance(self.journal.durable_end, self._cleaned)
             if writes:
                 self.group.peer.tick(self.env.now())
                 self.group.peer.persisted(writes[-1].token)

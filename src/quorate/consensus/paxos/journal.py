@@ -31,7 +31,8 @@ Crash recovery
 
 Lost files
     A truncated or deleted newest segment, or an old copy of it, looks like a shorter journal. So recovery also rejects
-    a journal that ends before its watermark (``consensus.watermark``): u32 segment number, u64 offset.
+    a journal that ends before the position in its superblock (``consensus.superblock``): u32 segment number, u64
+    offset.
 """
 
 import re
@@ -61,7 +62,7 @@ _KIND_AT = 4
 _KINDS = re.compile(rb"[\x01-\x07]")
 _QQI = Struct(">QQI")
 _STATE = Struct(">QQQQQ")
-_WATERMARK = Struct(">IQ")
+_DURABLE_END = Struct(">IQ")
 
 PROMISE, ADOPT, PART, APPEND, INSTALL, STATE, DECIDED = range(1, 8)
 
@@ -150,7 +151,7 @@ class Journal:
         self._allocated = 0
         self._durable = 0
         """The durable length of the current segment."""
-        self._watermark = (0, 0)
+        self._durable_end = (0, 0)
         """The segment and offset after the last durable write."""
         self._unsynced = 0
         self._repairing = False
@@ -243,7 +244,7 @@ class Journal:
             self._unsynced -= size
             if error is None and number == self._segments[-1].number:
                 self._durable = end
-                self._watermark = (number, end)
+                self._durable_end = (number, end)
             done(error)
             self._start_waiting()
 
@@ -254,9 +255,9 @@ class Journal:
         """Whether the current segment's file survives a crash. This is valid after ``settle``."""
         return self._durable > 0
 
-    def watermark(self) -> bytes:
+    def durable_end(self) -> bytes:
         """Return the position up to which this process has made the journal durable, for the next ``recover``."""
-        return _WATERMARK.pack(*self._watermark)
+        return _DURABLE_END.pack(*self._durable_end)
 
     def _seal(self, pieces: list[bytes]) -> None:
         """Add the current durable length and the header checksum to each record header."""
@@ -302,11 +303,11 @@ class Journal:
 
     # ---- recovery
 
-    def recover(self, watermark: bytes = b"") -> tuple[GroupLog, list[str]]:
+    def recover(self, durable_end: bytes = b"") -> tuple[GroupLog, list[str]]:
         """Read the journal, and truncate a torn tail. No write starts before the truncation is durable.
 
         Args:
-            watermark: An earlier result of :meth:`watermark` that the journal must reach, or empty.
+            durable_end: An earlier result of :meth:`durable_end` that the journal must reach, or empty.
 
         Returns:
             The log, and warnings to log.
@@ -354,8 +355,8 @@ class Journal:
                 self._allocated = reader.end
             # The recovered data may exist only in the page cache.
             repairs += (Sync(path_of(number)), Sync(FOLDER))
-        if watermark:
-            self._check_end(*_WATERMARK.unpack(watermark))
+        if durable_end:
+            self._check_end(*_DURABLE_END.unpack(durable_end))
         log.parts = []
         if log.start > log.base:
             raise CorruptionError(
@@ -377,7 +378,7 @@ class Journal:
             raise CorruptionError(
                 self._folder + path_of(number),
                 self._offset if last == number else 0,
-                f"the journal ends here, but its watermark shows that this segment was durable up to offset {offset}:"
+                f"the journal ends here, but its superblock shows that this segment was durable up to offset {offset}:"
                 " a file was deleted, truncated or replaced",
             )
 

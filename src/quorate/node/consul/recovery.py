@@ -17,7 +17,7 @@ from typing import Final
 from quorate.common.address import is_host_port, join_host_port
 from quorate.common.disk import Disk, Remove, Sync, Write
 from quorate.common.environment import Environment
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.consensus.paxos import offline, snapshots
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.terms import Term
@@ -144,7 +144,7 @@ class Recovery:
         path, restorer = os.path.join(self._folder, self._source, STORE, ""), Restorer()
         member = self._stored.store_id if self._source == self._stored.id else 0
         with closing(self._open_disk(path[:-1])) as disk:
-            found, _ = Journal(disk, folder=path).recover(watermark.read(disk, member, path))
+            found, _ = Journal(disk, folder=path).recover(superblock.read(disk, member, path))
             history, _, commands = offline.read(disk, found, restorer, path)
         return found, history.end, restorer, commands
 

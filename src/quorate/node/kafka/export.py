@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.consensus.paxos import offline
 from quorate.consensus.paxos.journal import Journal
 from quorate.errors import StorageError, UsageError
@@ -170,7 +170,7 @@ def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[M
 
 def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[MetadataImage, int]:
     """Return the image of everything that this controller has accepted, and the corresponding epoch."""
-    found, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
+    found, _ = Journal(disk, folder=f"{disk.root}/").recover(superblock.read(disk, 0, f"{disk.root}/"))
     restorer = SnapshotLoader(cluster_id)
     _, members, commands = offline.read(disk, found, restorer, f"{disk.root}/")
     image = restorer.image

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.consensus.paxos import host, journal, offline, snapshots
 from quorate.errors import QuorateError, StorageError, UsageError
 from quorate.kafka.config import parser, variables
@@ -39,14 +39,15 @@ def kv(file: str) -> str:
     switch_to_owner(config.data_dir)
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
         disk.lock()
-        # The watermark comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, watermark.FILE), host.REJOINED)
+        # The superblock comes last: until then, it keeps the member from starting on a part of its files.
+        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, superblock.FILE), host.REJOINED)
 
 
 def zookeeper(file: str) -> str:
     """Set aside the data of a ZooKeeper member, and return a one-line summary. Raises UsageError or StorageError.
 
-    The watermark stays, so the member abstains from elections. Two such members would otherwise begin an empty history.
+    The superblock stays, so the member abstains from elections. Two such members would otherwise begin an empty
+    history.
     """
     config = zoocfg.load(file)
     if config.standalone:
@@ -129,7 +130,7 @@ def _has_followed(config: ServerConfig) -> bool:
     root = f"{config.metadata_dir}/{member.FOLDER}"
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(root, loop)) as disk:
         try:
-            found = journal.Journal(disk).recover(watermark.read(disk, 0, root))[0]
+            found = journal.Journal(disk).recover(superblock.read(disk, 0, root))[0]
             history, _, _ = offline.read(disk, found, SnapshotLoader(""), root)
         except QuorateError:
             return False  # The log is damaged.

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
 from quorate.consensus.terms import Term, TermHistory, up_to
@@ -155,7 +155,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     with opened(backup) as disk:
         # A copy of a member's directory has the entries after the snapshot in its journal.
-        durable = watermark.read(disk, 0, f"{backup}/")
+        durable = superblock.read(disk, 0, f"{backup}/")
         has_journal = durable or disk.list(journal.FOLDER)
         found = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else journal.GroupLog()
         restorer = Restorer()

@@ -13,7 +13,7 @@ from quorate.common import properties
 from quorate.common.disk import Disk
 from quorate.common.histogram import Histogram
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.watermark import Watermark
+from quorate.consensus.superblock import Superblock
 from quorate.consensus.zab.configuration import WILDCARD, Address
 from quorate.consensus.zab.listeners import Listeners
 from quorate.errors import UnavailableError, UsageError
@@ -45,8 +45,8 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.persistence.term_file import TermFile
-from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.member import Ports, ZooKeeperMember
 from quorate.zookeeper.server.stats import ServerStats
@@ -109,8 +109,8 @@ class MemberProcess:
             log_folder=config.data_log_dir,
             data_folder=config.data_dir,
         )
-        file = Watermark(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
-        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
+        file = Superblock(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
+        store = Store(log_disk, data_disk, env, settings, HistorySuperblock(file, config.voter))
         initial = _initial(config.file)
         report = MemberStatus(config, initial, _properties(initial, config.file), usage, host_environment)
         self.member = ZooKeeperMember(

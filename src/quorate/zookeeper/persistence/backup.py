@@ -6,10 +6,10 @@ tools can read it.
 """
 
 from quorate.common.disk import Disk
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.zookeeper.persistence.recovery import Recovery
+from quorate.zookeeper.persistence.superblock import check_copy
 from quorate.zookeeper.persistence.txn_log import read_tail
-from quorate.zookeeper.persistence.watermark import check_copy
 from quorate.zookeeper.protocol.txns import unpack_txn
 from quorate.zookeeper.tree.data_tree import DataTree
 
@@ -28,8 +28,8 @@ class BackupReader:
         self.empty = self._found.empty
 
     def check_complete(self) -> None:
-        """Raise CorruptionError if the watermark in a copy of a member's directory shows that data is missing."""
-        check_copy(watermark.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
+        """Raise CorruptionError if the superblock in a copy of a member's directory shows that data is missing."""
+        check_copy(superblock.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
 
     def tree(self, zxid: int = 0) -> DataTree | None:
         """Return the tree with the whole log applied, or None if the log does not reach ``zxid`` yet.

@@ -11,7 +11,7 @@ Guarantees:
 - Recovery finds the newest valid snapshot and every transaction after it, or raises. It drops only a torn tail, which
   was never reported as durable (see ``txn_log``).
 - A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
-- The watermark, if there is one, never exceeds what is durable. Recovery reports a history that ends before it.
+- The superblock, if there is one, claims only what is durable. Recovery reports a history that ends earlier.
 - After the first error, every later call fails with that error. The member must stop and recover.
 """
 
@@ -38,8 +38,8 @@ from quorate.zookeeper.persistence.recovery import (
 from quorate.zookeeper.persistence.snapshot import size_of, snapshot_file
 from quorate.zookeeper.persistence.snapshot_install import PREFIX, Installation
 from quorate.zookeeper.persistence.snapshot_writer import TURN_BYTES, SnapshotWriter
+from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, TxnLog, cut_after, zxid_of
-from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _log = logging.getLogger(__name__)
@@ -91,7 +91,7 @@ class Recovered:
     """The recovered state.
 
     ``tail`` holds the transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
-    ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``watermark``).
+    ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``superblock``).
     ``committed`` is the last zxid in ``tail`` that is known to be committed (see ``Store.record_committed``), or 0.
     """
 
@@ -129,10 +129,10 @@ class Store:
         data_disk: Disk,
         env: Environment,
         settings: StoreSettings,
-        watermark: HistoryWatermark | None = None,
+        superblock: HistorySuperblock | None = None,
     ) -> None:
-        """Create the store. Without a ``watermark`` it uses only Apache's files, and cannot detect a truncated log."""
-        self._watermark = watermark
+        """Create the store. Without a ``superblock`` it uses only Apache's files, and cannot detect a truncated log."""
+        self._superblock = superblock
         self._log_disk = log_disk
         self._data_disk = data_disk
         self._env = env
@@ -165,14 +165,14 @@ class Store:
         )
         zxid = max(found.snapshot_zxid, 0)
         recovered = Recovered(found.tree, zxid, found.tail, found.accepted_epoch, found.current_epoch)
-        watermark = self._watermark
-        if watermark is not None:
-            watermark.recover(found, settings.log_folder)
-            recovered.incomplete = watermark.incomplete
-            recovered.committed = watermark.committed
-            if watermark.accepted_epoch > found.accepted_epoch:
-                recovered.accepted_epoch = watermark.accepted_epoch
-                repair = epoch_operations(ACCEPTED_EPOCH, watermark.accepted_epoch)
+        superblock = self._superblock
+        if superblock is not None:
+            superblock.recover(found, settings.log_folder)
+            recovered.incomplete = superblock.incomplete
+            recovered.committed = superblock.committed
+            if superblock.accepted_epoch > found.accepted_epoch:
+                recovered.accepted_epoch = superblock.accepted_epoch
+                repair = epoch_operations(ACCEPTED_EPOCH, superblock.accepted_epoch)
                 found.steps.append((self._data_disk, [*repair, Sync(FOLDER)]))
         if check is not None:
             check(found)
@@ -183,8 +183,8 @@ class Store:
         if found.snapshot_zxid < 0:
             self.make_snapshot_due()  # a log without a snapshot is trusted only once
         self._run(lambda finished: self._steps(found.steps, finished), self._repaired)
-        if watermark is not None:
-            self._run(watermark.store, self._watermark_written)  # only now is the recovered history durable
+        if superblock is not None:
+            self._run(superblock.store, self._superblock_written)  # only now is the recovered history durable
         return recovered
 
     def settle(self, done: Done) -> None:
@@ -199,38 +199,38 @@ class Store:
         """Cancel any snapshot in progress. Operations that were already submitted still complete."""
         self._stopped = True
         self._cancel_snapshot()
-        if self._watermark is not None:
-            self._watermark.flush()
+        if self._superblock is not None:
+            self._superblock.flush()
 
-    # ---- the watermark
+    # ---- the superblock
 
     def record_committed(self, zxid: int) -> None:
         """Record, with a delay and without an fsync, that the history up to ``zxid`` is committed."""
-        if self._watermark is not None:
-            self._watermark.applied(zxid, self._watermark_written)
+        if self._superblock is not None:
+            self._superblock.applied(zxid, self._superblock_written)
 
-    def _recording(self, record: Callable[[HistoryWatermark], None], done: Done) -> Done:
-        """Return a callback that updates the watermark after a successful write, and then calls ``done``."""
-        watermark = self._watermark
-        if watermark is None:
+    def _recording(self, record: Callable[[HistorySuperblock], None], done: Done) -> Done:
+        """Return a callback that updates the superblock after a successful write, and then calls ``done``."""
+        superblock = self._superblock
+        if superblock is None:
             return done
 
         def written(error: StorageError | None) -> None:
             if error is None:
-                record(watermark)
+                record(superblock)
             done(error)
 
         return written
 
-    def _lower_watermark(self, zxid: int, then: Callable[[], None], finished: Done) -> None:
-        """Call ``then`` when all appends are durable and the watermark claims nothing after ``zxid``."""
-        watermark = self._watermark
-        if watermark is None:
+    def _lower_durable_end(self, zxid: int, then: Callable[[], None], finished: Done) -> None:
+        """Call ``then`` when all appends are durable and the superblock claims nothing after ``zxid``."""
+        superblock = self._superblock
+        if superblock is None:
             self._after_flush(then, finished)
         else:
-            self._after_flush(lambda: watermark.lower(zxid, _continuation(then, finished)), finished)
+            self._after_flush(lambda: superblock.lower(zxid, _continuation(then, finished)), finished)
 
-    def _watermark_written(self, error: StorageError | None) -> None:
+    def _superblock_written(self, error: StorageError | None) -> None:
         if self._error is None:
             self._error = error
 
@@ -238,7 +238,7 @@ class Store:
 
     def append(self, entries: list[ZabEntry], done: Done) -> None:
         """Log ``entries``, which must follow all earlier ones."""
-        done = self._recording(lambda watermark: watermark.logged(entries, self._watermark_written), done)
+        done = self._recording(lambda superblock: superblock.logged(entries, self._superblock_written), done)
         if self._exclusive or self._jobs or self._error is not None:
             self._run(lambda finished: self._txn_log.append(entries, finished), done, exclusive=False)
         else:
@@ -259,9 +259,9 @@ class Store:
                     "folder to"
                     " have the member rebuilt from its peers"
                 )
-            self._lower_watermark(zxid, lambda: self._truncate_log(zxid, finished), finished)
+            self._lower_durable_end(zxid, lambda: self._truncate_log(zxid, finished), finished)
 
-        self._run(start, self._recording(lambda watermark: watermark.truncated(zxid, self._watermark_written), done))
+        self._run(start, self._recording(lambda superblock: superblock.truncated(zxid, self._superblock_written), done))
 
     def _truncate_log(self, zxid: int, finished: Done) -> None:
         """Truncate the log after ``zxid``, which it must contain."""
@@ -278,15 +278,15 @@ class Store:
         self._steps([(self._log_disk, group) for group in groups], finished)
 
     def store_accepted_epoch(self, epoch: int, done: Done) -> None:
-        done = self._recording(lambda watermark: watermark.accepted(epoch, self._watermark_written), done)
+        done = self._recording(lambda superblock: superblock.accepted(epoch, self._superblock_written), done)
         self._store_epoch(ACCEPTED_EPOCH, epoch, done)
 
     def store_current_epoch(self, epoch: int, done: Done) -> None:
-        watermark = self._watermark
-        if watermark is None:
+        superblock = self._superblock
+        if superblock is None:
             self._store_epoch(CURRENT_EPOCH, epoch, done)
         else:
-            self._store_epoch(CURRENT_EPOCH, epoch, _continuation(lambda: watermark.entered(epoch, done), done))
+            self._store_epoch(CURRENT_EPOCH, epoch, _continuation(lambda: superblock.entered(epoch, done), done))
 
     def _store_epoch(self, name: str, epoch: int, done: Done) -> None:
         operations = [*epoch_operations(name, epoch), Sync(FOLDER)]
@@ -303,7 +303,7 @@ class Store:
 
         See snapshot_install.py.
         """
-        done = self._recording(lambda watermark: watermark.installed(zxid, entries, self._watermark_written), done)
+        done = self._recording(lambda superblock: superblock.installed(zxid, entries, self._superblock_written), done)
         self._run(partial(self._install, tree, zxid, entries), done)
 
     def _install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], finished: Done) -> None:
@@ -325,7 +325,7 @@ class Store:
             if error is None:
                 # No write to the old log may reach the disk after the commit point.
                 commit = installation.commit(self._data_disk, temporary)
-                self._lower_watermark(zxid, lambda: self._steps([commit], committed), finished)
+                self._lower_durable_end(zxid, lambda: self._steps([commit], committed), finished)
             else:
                 finished(error)
 

@@ -14,8 +14,8 @@ from zlib import crc32
 
 from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment, Timer
+from quorate.consensus.superblock import DELAY
 from quorate.consensus.terms import Term, TermHistory, Terms, unpack_terms
-from quorate.consensus.watermark import DELAY
 from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
 from quorate.zookeeper.persistence.recovery import TEMPORARY_PREFIX
 from quorate.zookeeper.persistence.txn_log import FOLDER

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, cast
 from quorate.common.disk import Done
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus import watermark
+from quorate.consensus import superblock
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
@@ -846,5 +846,5 @@ def _check_repairable(config: MemberConfig) -> None:
     if config.ensemble.voters == (config.my_id,) and has_learners:
         raise StorageError(
             f"{config.data_dir}: the history is incomplete, and no leader can repair it because this member is the only"
-            f" voter. Copy version-2 from the member with the highest zxid, if any. Then remove {watermark.FILE}"
+            f" voter. Copy version-2 from the member with the highest zxid, if any. Then remove {superblock.FILE}"
         )

@@ -32,7 +32,7 @@ from quorate.consensus.paxos.messages import (
     ReadReply,
     ReadRequest,
 )
-from quorate.consensus.watermark import DELAY
+from quorate.consensus.superblock import DELAY
 from quorate.errors import CorruptionError, LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 
 # ---- Durability
@@ -79,7 +79,7 @@ def test_member_with_an_old_copy_of_its_journal_does_not_start(stopped: bool) ->
         node.host.stop()
     node.run(0 if stopped else DELAY // MILLISECOND)
     node.files.file(path_of(1)).resize(size)
-    with pytest.raises(CorruptionError, match="watermark"):
+    with pytest.raises(CorruptionError, match="superblock"):
         Node(node.files)
 
 

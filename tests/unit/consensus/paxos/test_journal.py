@@ -295,16 +295,16 @@ def test_segment_is_valid_only_with_a_complete_state(kept: int) -> None:
     assert (found.promised, found.base, found.last) == (7, 2, 2)
 
 
-def test_journal_truncated_before_watermark_is_corruption() -> None:
+def test_journal_truncated_before_its_durable_end_is_corruption() -> None:
     files = Files()
-    watermark = files.journal([[append(b"first")], [append(b"second")]]).watermark()
-    assert Journal(files.disk).recover(watermark)[0].last == 2
+    durable_end = files.journal([[append(b"first")], [append(b"second")]]).durable_end()
+    assert Journal(files.disk).recover(durable_end)[0].last == 2
     size = files.disk.size(path_of(1))
     for cut in reversed(range(size)):
         files.change(cut, bytes(size - cut))
         files.disk.open(lambda call: call())
         with pytest.raises(CorruptionError, match=rf"journal/00000001: offset \d+: .* durable up to offset {size}"):
-            Journal(files.disk).recover(watermark)
+            Journal(files.disk).recover(durable_end)
 
 
 # ---- The order of writes and syncs
@@ -366,14 +366,14 @@ def test_recovered_journal_settles_when_its_file_and_its_name_are_durable() -> N
     assert Journal(ManualDisk(survivors[0])).recover()[0].last == 1
 
 
-def test_failed_write_does_not_advance_the_watermark() -> None:
+def test_failed_write_does_not_advance_the_durable_end() -> None:
     disk = ManualDisk()
     journal = started(disk)
     disk.files.syncs_to_fail = 1
     journal.write([append(b"lost")], lambda error: None)
     disk.work()
     assert not journal.is_on_disk
-    assert Journal(ManualDisk()).recover(journal.watermark())[0].last == 0
+    assert Journal(ManualDisk()).recover(journal.durable_end())[0].last == 0
 
 
 def three_segments() -> tuple[Files, Journal]:
@@ -382,12 +382,12 @@ def three_segments() -> tuple[Files, Journal]:
     return files, files.journal([[append(bytes(1000))] for _ in range(3)], segment=1000)
 
 
-def test_watermark_follows_the_journal_into_a_new_segment() -> None:
+def test_durable_end_follows_the_journal_into_a_new_segment() -> None:
     files, journal = three_segments()
-    assert Journal(files.disk).recover(journal.watermark())[0].last == 3
+    assert Journal(files.disk).recover(journal.durable_end())[0].last == 3
     files.files.remove(path_of(3))
-    with pytest.raises(CorruptionError, match="watermark"):
-        Journal(files.disk).recover(journal.watermark())
+    with pytest.raises(CorruptionError, match="superblock"):
+        Journal(files.disk).recover(journal.durable_end())
 
 
 def test_segment_numbers_are_hexadecimal() -> None:

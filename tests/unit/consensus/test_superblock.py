@@ -6,19 +6,19 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
-from quorate.consensus.watermark import FILE, Watermark, read
+from quorate.consensus.superblock import FILE, Superblock, read
 from quorate.errors import CorruptionError
 
 
 def stored(member: int, body: bytes) -> ManualDisk:
-    """Return the disk after a watermark was stored and the power failed."""
+    """Return the disk after a superblock was stored and the power failed."""
     disk = ManualDisk()
-    Watermark(Clock(), disk, member, "").store(body, lambda error: None)
+    Superblock(Clock(), disk, member, "").store(body, lambda error: None)
     disk.work()
     return ManualDisk(after_power_loss(disk.files))
 
 
-def test_stored_watermark_survives_a_power_loss() -> None:
+def test_stored_superblock_survives_a_power_loss() -> None:
     assert read(stored(2, b"position"), 2, "") == b"position"
 
 
@@ -29,7 +29,7 @@ def test_folder_of_another_member_is_refused(member: int) -> None:
 
 
 @pytest.mark.parametrize("byte", [b"\x00", b"\xff"])
-def test_damaged_watermark_is_not_believed(byte: bytes) -> None:
+def test_damaged_superblock_is_not_believed(byte: bytes) -> None:
     for offset in range(22, 26):
         disk = stored(2, b"position")
         disk.files.file(FILE).write(offset, byte)
@@ -41,7 +41,7 @@ def test_member_0_skips_the_check_of_the_owner(owner: int, member: int) -> None:
     assert read(stored(owner, b"position"), member, "") == b"position"
 
 
-def test_watermark_of_another_format_is_not_believed() -> None:
+def test_superblock_of_another_format_is_not_believed() -> None:
     disk = stored(2, b"position")
     disk.files.file(FILE).write(11, b"\2")
     disk.files.file(FILE).write(508, crc32(disk.read(FILE, 0, 508)).to_bytes(4))

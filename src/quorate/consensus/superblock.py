@@ -1,8 +1,9 @@
 """A small file beside a log that records how far the log was durable (docs/decisions/0036).
 
 A log cannot prove its own length: a truncated file, a deleted newest file and an old copy all look like a shorter
-log. The watermark is a lower bound. It is written only after the log's fsync, so no crash can leave a log that ends
-before it. It is not on the path of an acknowledgement: it follows the log by ``DELAY``, without an fsync.
+log. The superblock holds a lower bound of the durable end. It is written only after the log's fsync, so no crash can
+leave a log that ends before it. It is not on the path of an acknowledgement: it follows the log by ``DELAY``, without
+an fsync.
 
 The file is one sector, overwritten in place:
 
@@ -22,7 +23,7 @@ from quorate.errors import CorruptionError
 
 log = logging.getLogger(__name__)
 
-FILE: Final = "quorate.watermark"
+FILE: Final = "quorate.superblock"
 DELAY: Final = 100 * MILLISECOND
 _MAGIC: Final = b"QUORMARK"
 _VERSION: Final = 1
@@ -32,7 +33,7 @@ _CHECKED: Final = 508
 
 
 def read(disk: Disk, member: int, folder: str) -> bytes:
-    """Return the watermark's body, or b"" if the file is missing or unreadable.
+    """Return the superblock's body, or b"" if the file is missing or unreadable.
 
     The file holds no data of its own, so damage to it is only a warning.
 
@@ -62,7 +63,7 @@ def read(disk: Disk, member: int, folder: str) -> bytes:
     return data[_HEADER.size : _HEADER.size + length]
 
 
-class Watermark:
+class Superblock:
     """Reads and writes the file in the root directory of ``disk``. The owner of the log defines the body."""
 
     def __init__(self, env: Environment, disk: Disk, member: int, folder: str) -> None:
@@ -91,7 +92,7 @@ class Watermark:
             self._disk.submit([self._write(body())], done)
 
     def store(self, body: bytes, done: Done) -> None:
-        """Write ``body`` now and durably. A log may be cut only after its lowered watermark is durable."""
+        """Write ``body`` now and durably. A log may be cut only after its lowered end is durable here."""
         self._disk.submit([self._write(body), Sync(FILE), Sync("")], done)
 
     def _write(self, body: bytes) -> Write:

@@ -1,4 +1,4 @@
-"""The body of ``consensus.watermark`` for ZooKeeper: the history that a member must have at its next start.
+"""The body of ``consensus.superblock`` for ZooKeeper: the history that a member must have at its next start.
 
 Apache's formats cannot reveal three kinds of loss: the end of the log, the end of an epoch in the middle of the log
 (the next file starts a later epoch), and a change in an epoch file, which has no checksum. The body is:
@@ -16,7 +16,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.disk import Done
-from quorate.consensus.watermark import FILE, Watermark
+from quorate.consensus.superblock import FILE, Superblock
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
 from quorate.errors import CorruptionError
 from quorate.zookeeper.persistence.recovery import Recovery
@@ -39,7 +39,7 @@ def _zxids(body: bytes) -> tuple[list[int], int]:
 
 
 def check_copy(body: bytes, found: Recovery, folder: str) -> None:
-    """Raise CorruptionError if a copy of a member's directory lacks a transaction that the watermark ``body`` names."""
+    """Raise CorruptionError if a copy of a member's directory lacks a transaction that its superblock names."""
     if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
         return
     claimed = {_HEADER.unpack_from(body)[3], *_zxids(body)[0]}
@@ -53,7 +53,7 @@ def check_copy(body: bytes, found: Recovery, folder: str) -> None:
         )
 
 
-class HistoryWatermark:
+class HistorySuperblock:
     """Tracks what the store has made durable, and checks a recovered history against it.
 
     ``incomplete`` is true from a start that finds a loss until the member has adopted a leader's history. A server that
@@ -61,7 +61,7 @@ class HistoryWatermark:
     repair it, and no quorum relies on an observer.
     """
 
-    def __init__(self, file: Watermark, voter: bool) -> None:
+    def __init__(self, file: Superblock, voter: bool) -> None:
         self.accepted_epoch = 0
         self.incomplete = False
         self.committed = 0
@@ -171,7 +171,7 @@ class HistoryWatermark:
         self.store(done)
 
     def lower(self, zxid: int, done: Done) -> None:
-        """Durably lower the watermark to ``zxid``. The history may be truncated there after ``done``."""
+        """Durably lower the recorded end to ``zxid``. The history may be truncated there after ``done``."""
         self._drop_after(zxid)
         self.store(done)
 
