@@ -96,11 +96,6 @@ def test_rules_for_the_mesh_are_valid() -> None:
     assert [rule.kind for rule in parse('mesh = "write" peering = "read" acl = "read"')] == ["mesh", "peering", "acl"]
 
 
-def test_an_unknown_resource_type_is_an_error_in_a_nodes_file() -> None:
-    with pytest.raises(ValueError, match=r"^line 2: keys is not known, expected one of agent"):
-        parse('\nkeys "a" { policy = "deny" }', strict=True)
-
-
 @pytest.mark.parametrize("name", [r"\xc3\xa9", r"\303\251", r"\u00e9", r"\U000000e9", "é"])
 def test_hex_and_octal_escapes_are_bytes_of_utf_8(name: str) -> None:
     rules = Rules(parse(f'key "{name}" {{ policy = "deny" }}'), allowed=True)

@@ -82,18 +82,16 @@ class Rules:
         return policy == WRITE or (policy == READ and not write)
 
 
-def parse(text: str, *, strict: bool = False) -> list[Rule]:
+def parse(text: str) -> list[Rule]:
     """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected.
 
-    As in Consul, a rule for an unknown resource type has no effect. With ``strict``, it is an error.
+    As in Consul, a rule for an unknown resource type has no effect.
     """
     block = hcl.parse_json(text) if text.lstrip().startswith("{") else hcl.parse(text)
     rules: list[Rule] = []
     for key, value, line in _flattened(block):
         kind = key.lower()
         if kind not in _KINDS:
-            if strict:
-                raise hcl.ParseError(f"{key} is not known, expected one of {', '.join(_KINDS)}", line)
             _warn_unknown(key[:64])
             continue
         found: list[tuple[str | None, Any]] = [(None, value)]

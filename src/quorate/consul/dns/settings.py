@@ -18,10 +18,8 @@ An agent sends them to a server with each query, in the form of its configuratio
 
 import re
 from collections.abc import Mapping, Sequence
-from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from quorate.common.address import is_host_port, split_host_port
 from quorate.common.go_duration import parse_duration
 from quorate.common.time_units import SECOND
 from quorate.common.toml import Table
@@ -75,7 +73,7 @@ class DnsSettings(NamedTuple):
 
 
 def load(table: Table) -> DnsSettings:
-    """Read ``domain``, ``alt_domain``, ``recursors`` and ``dns_config`` from ``table``, which may have other keys.
+    """Read the settings that ``dump`` has returned. The agent asks the recursors itself, so there are none.
 
     Raises:
         ConfigError: A value is invalid, or ``dns_config`` has an unknown key.
@@ -85,8 +83,8 @@ def load(table: Table) -> DnsSettings:
     settings = DnsSettings(
         _domain(table, "domain", "consul"),
         _domain(table, "alt_domain", "") if table.has("alt_domain") else "",
-        tuple(_recursor(table, text) for text in table.texts("recursors", [])),
-        _duration(config, "recursor_timeout", "2s") or 2 * SECOND,
+        (),
+        DnsSettings().recursor_timeout,
         _duration(config, "node_ttl", "0s") // SECOND,
         {name: _duration(ttls, name, "0s") // SECOND for name in ttls.names()},
         config.boolean("only_passing", False),
@@ -140,13 +138,3 @@ def _duration(table: Table, key: str, default: str) -> int:
     if not 0 <= duration <= TTL_MAX * SECOND:
         raise ConfigError(f'{table.key(key)}: expected a duration such as "5s", found {text!r}', table.file)
     return duration
-
-
-def _recursor(table: Table, text: str) -> tuple[str, int]:
-    try:
-        return str(ip_address(text.strip("[]"))), 53
-    except ValueError:
-        address = text if ":" in text else f"{text}:53"
-    if not is_host_port(address):
-        raise ConfigError(f'{table.key("recursors")}: expected "host" or "host:port", found {text!r}', table.file)
-    return split_host_port(address)
