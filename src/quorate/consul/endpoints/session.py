@@ -11,7 +11,7 @@ import json
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.common.time_units import MINUTE, SECOND
@@ -20,7 +20,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.parameters import NODE_HEADER, node_of_request
+from quorate.consul.http.parameters import node_of_request
 from quorate.consul.http.responses import JSON, headers, json_response, mark_filtered, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
@@ -39,7 +39,7 @@ from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction
 from quorate.registry.state.hosts import host_of_node
-from quorate.registry.state.records import CRITICAL, SERF_HEALTH, find_check
+from quorate.registry.state.records import CRITICAL, SERF_HEALTH, Node, find_check
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +47,20 @@ TTL_MULTIPLIER = 2
 """A session expires after this many TTLs without a renewal."""
 _MISSING_NODE = "Missing node registration"
 _DELAY_DEFAULT, _DELAY_MAX = 15 * SECOND, 1 * MINUTE
+
+
+class _NewSession(NamedTuple):
+    """A valid request for a session."""
+
+    id: str
+    lease: int
+    node: str
+    ttl: int
+    """In nanoseconds, or 0 if the session does not expire."""
+    checks: list[str]
+    """The IDs of the checks whose failure ends the session."""
+    grant: bytes
+    """The body of the GRANT_LEASE command."""
 
 
 class SessionEndpoints:
@@ -62,13 +76,23 @@ class SessionEndpoints:
     # ---- writes
 
     def create(self, request: Request, rest: str) -> Pending:
-        """Handle ``PUT /v1/session/create``."""
+        """Handle ``PUT /v1/session/create``: grant a lease, and bind it to a node and its checks in one log entry."""
+        caller = self._backend.node if self._catalog is None else node_of_request(request)
+        session = self._parse_session(request, caller)
+        created = json_response({"ID": session.id})
+        if self._catalog is None:
+            return self._create_on_member(session, created)
+        pending = Pending()
+        written = self._catalog.transact(partial(self._plan_creation, self._catalog, session, caller))
+        written.attach(lambda response: pending.respond(created if response.status == 200 else response))
+        return pending
+
+    def _parse_session(self, request: Request, default_node: str) -> _NewSession:
+        """Validate and authorize a request for a session, in the order in which Consul reports errors."""
         fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         check_scope_fields(fields)
         behavior = fields.text("Behavior") or "release"
-        catalog = self._catalog
-        caller = self._backend.node if catalog is None else node_of_request(request)
-        node = fields.text("Node", caller)
+        node = fields.text("Node", default_node)
         meta = {
             "Name": fields.text("Name"),
             "Node": node,
@@ -83,43 +107,38 @@ class SessionEndpoints:
         if behavior not in BEHAVIORS:
             raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
         ttl = self._ttl(fields.text("TTL"))
-        checks, is_member = _check_ids(meta), node in self._backend.members()
         id_, lease = new_session_id(self._backend.env)
-        body = _grant_body(id_, lease, meta, ttl)
-        grant = partial(self._backend.command, commands.GRANT_LEASE, body)
-        if catalog is None:
-            if not is_member:
-                raise HttpError(500, _MISSING_NODE)
-            for check in checks:
-                if check != SERF_HEALTH:
-                    raise _missing_check(check)
-            self._warn_unless_expiring(node, ttl, checks)
-            return respond_later(grant, lambda _: json_response({"ID": id_}))
-        forwarded = NODE_HEADER in request.headers
+        return _NewSession(id_, lease, node, ttl, _check_ids(meta), _grant_body(id_, lease, meta, ttl))
 
-        def plan(transaction: Transaction) -> None:
-            found = catalog.node(node)
-            name = node if found is None else found.name
-            stored = transaction.node(name)
-            has_serf = stored is not None and stored.check(SERF_HEALTH) is not None
-            # Such a node only stands for an address or a member, so nothing detects that its host has died.
-            agentless = not has_serf and (found is None or bool(found.check(SERF_HEALTH) or host_of_node(name)))
-            # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
-            joining = forwarded and node == caller and agentless
-            if joining or (found is None and (forwarded or not (node == caller or is_member))):
+    def _plan_creation(
+        self, catalog: CatalogBackend, session: _NewSession, caller: str, transaction: Transaction
+    ) -> None:
+        """Add the session to the transaction. Raises HttpError unless its node exists and no check is critical."""
+        node = catalog.node(session.node)
+        if node is None:
+            raise HttpError(500, _MISSING_NODE)
+        checks = session.checks
+        agentless = _is_agentless(node, transaction.node(node.name))
+        if agentless:
+            if session.node == caller:
+                # The caller is a server whose agent has yet to join. The session would outlive that server.
                 raise HttpError(500, _MISSING_NODE)
-            bound = [check for check in checks if check != SERF_HEALTH or not agentless]
-            for check in bound:
-                _require_healthy(transaction, name, check)
-            if agentless:
-                self._warn_unless_expiring(name, ttl, checks)
-            transaction.bind_session(lease, name, bound)
-            transaction.command = commands.GRANT_LEASE, body
+            checks = [check for check in checks if check != SERF_HEALTH]
+        for check in checks:
+            _require_healthy(transaction, node.name, check)
+        if agentless:
+            self._warn_unless_expiring(node.name, session.ttl, session.checks)
+        transaction.bind_session(session.lease, node.name, checks)
+        transaction.command = commands.GRANT_LEASE, session.grant
 
-        pending = Pending()
-        created = json_response({"ID": id_})
-        catalog.transact(plan).attach(lambda response: pending.respond(created if response.status == 200 else response))
-        return pending
+    def _create_on_member(self, session: _NewSession, created: Response) -> Pending:
+        """Create a session in a store without a catalog, where it is only a lease."""
+        if session.node not in self._backend.members():
+            raise HttpError(500, _MISSING_NODE)
+        for check in session.checks:
+            if check != SERF_HEALTH:
+                raise _missing_check(check)
+        return respond_later(partial(self._backend.command, commands.GRANT_LEASE, session.grant), lambda _: created)
 
     def _warn_unless_expiring(self, node: str, ttl: int, checks: Sequence[str]) -> None:
         if not ttl and not self._warned and SERF_HEALTH in checks:
@@ -249,6 +268,17 @@ def _grant_body(id_: str, lease: int, meta: Mapping[str, Any], ttl: int) -> byte
         )
     ttl_ms, delay_ms = TTL_MULTIPLIER * ttl // 1_000_000, min(meta["LockDelay"], _DELAY_MAX) // 1_000_000
     return commands.grant_lease_body(lease, ttl_ms, BEHAVIORS[meta["Behavior"]], delay_ms, encoded)
+
+
+def _is_agentless(shown: Node, stored: Node | None) -> bool:
+    """Return whether the node only stands for a server or an address, so that nothing detects its host's death.
+
+    ``shown`` is the node as the API shows it, and ``stored`` is its record. A server's node is shown with a passing
+    ``serfHealth`` before its agent has stored one.
+    """
+    if stored is not None and stored.check(SERF_HEALTH) is not None:
+        return False
+    return shown.check(SERF_HEALTH) is not None or bool(host_of_node(shown.name))
 
 
 def _require_healthy(transaction: Transaction, node: str, id_: str) -> None:
