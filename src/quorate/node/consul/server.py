@@ -8,6 +8,7 @@ import logging
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -58,6 +59,35 @@ _NO_QUORUM_AFTER: Final = 15 * SECOND
 _CONSULS_DATA: Final = ("raft.db", "wal", "snapshots")
 
 
+class _Phase(Enum):
+    """The lifecycle of a server."""
+
+    STARTING = auto()
+    """The constructor is opening the disk and the ports."""
+    RUNNING = auto()
+    """The server is in a cluster, or is looking for one."""
+    RETIRING = auto()
+    """The server was removed against its will. After ``_RETIRE_AFTER``, it joins again with a new ID."""
+    LEAVING = auto()
+    """The server has asked for its removal, and serves until then."""
+    LEFT = auto()
+    """The server was removed, and does not join again."""
+    STOPPED = auto()
+    """The server was stopped, or has failed."""
+
+
+_TRANSITIONS: Final = {
+    _Phase.STARTING: (_Phase.RUNNING, _Phase.STOPPED),
+    _Phase.RUNNING: (_Phase.RETIRING, _Phase.LEAVING, _Phase.STOPPED),
+    _Phase.RETIRING: (_Phase.RUNNING, _Phase.LEFT, _Phase.STOPPED),
+    _Phase.LEAVING: (_Phase.LEFT, _Phase.STOPPED),
+    _Phase.LEFT: (_Phase.STOPPED,),
+    _Phase.STOPPED: (_Phase.STOPPED,),
+}
+_SERVING: Final = (_Phase.RUNNING, _Phase.LEAVING)
+"""The phases in which the store, if there is one, gets requests."""
+
+
 def check_config(config: AgentConfig) -> None:
     """Raise UsageError if a server cannot start with these settings. This changes nothing on disk."""
     raft = os.path.join(config.data_dir, RAFT)
@@ -104,7 +134,8 @@ class ServerPart:
         self._store_owner = ""
         """The server ID with which the store was started."""
         self._join_timer: Timer | None = None
-        self._was_healthy = self._stopped = self._started = self._leaving = self._retiring = False
+        self._phase = _Phase.STARTING
+        self._was_healthy = False
         self._folder = os.path.join(config.data_dir, FOLDER)
         self._open_disk = MemoryVolume(env.loop).open if config.dev else open_disk
         self._disk = FileDisk(self._folder, env.loop) if self._open_disk is None else self._open_disk(self._folder)
@@ -136,15 +167,19 @@ class ServerPart:
         self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
         open_ports.warn(unprotected_ports(config))
         self._start_parts()
-        self._started = True
+        self._enter(_Phase.RUNNING)
         self._membership.start([*config.start_join, *config.retry_join])
         self._expect_join()
+
+    def _enter(self, phase: _Phase) -> None:
+        assert phase in _TRANSITIONS[self._phase], f"a server cannot go from {self._phase} to {phase}"
+        self._phase = phase
 
     def route(self, request: Request) -> Response | Pending:
         """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
-        if self._registry is None or self._retiring:
+        if self._registry is None or self._phase not in _SERVING:
             return self._leaderless(request)
         if request.path == STATUS_LEADER and not self._agent_synced and self.leader() is not None:
             # Clients that wait for a leader then expect this server's node.
@@ -162,7 +197,7 @@ class ServerPart:
 
     def leader(self) -> Contact | None:
         """Return the server to which the store sends its writes, or None."""
-        return None if self._autopilot is None or self._retiring else self._autopilot.leader()
+        return None if self._autopilot is None or self._phase not in _SERVING else self._autopilot.leader()
 
     @property
     def healthy(self) -> bool:
@@ -234,7 +269,11 @@ class ServerPart:
 
     def leave(self, done: Callable[[], None]) -> None:
         """Remove this server from the cluster, unless it is the only one or the others would have no quorum."""
-        state, self._leaving = self._membership.state, True
+        state = self._membership.state
+        if self._phase is _Phase.RUNNING:
+            self._enter(_Phase.LEAVING)
+        elif self._phase is _Phase.RETIRING:
+            self._enter(_Phase.LEFT)
 
         def removed(error: str) -> None:
             if error:
@@ -247,10 +286,11 @@ class ServerPart:
             self._autopilot.leave(removed)
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        self._stopped = True
+        started = self._phase is not _Phase.STARTING
+        self._enter(_Phase.STOPPED)
         for listener in self._listeners:
             listener.close()
-        if self._started:
+        if started:
             self._membership.stop()
             self._recovery.stop()
         if self._join_timer is not None:
@@ -307,13 +347,15 @@ class ServerPart:
 
     def _update(self) -> None:
         """Bring the parts in line with the membership's state."""
-        if self._stopped:
+        if self._phase is _Phase.STOPPED:
             return
         state = self._membership.state
-        if self._store is not None and not self._retiring and (state.removed or state.id != self._store_owner):
-            if not self._leaving:
-                log.warning("this server is no member of the cluster any more, and will join it as a new one")
-            self._retiring = True
+        removed = self._store is not None and (state.removed or state.id != self._store_owner)
+        if removed and self._phase is _Phase.LEAVING:
+            self._enter(_Phase.LEFT)
+        elif removed and self._phase is _Phase.RUNNING:
+            log.warning("this server is no member of the cluster any more, and will join it as a new one")
+            self._enter(_Phase.RETIRING)
             self._env.call_at(self._env.now() + _RETIRE_AFTER, self._retire)
         try:
             self._recovery.step(self._membership)
@@ -321,7 +363,7 @@ class ServerPart:
         except QuorateError as error:
             self._fail(str(error))
             return
-        if self._autopilot is not None and self._registry is not None and not self._retiring:
+        if self._autopilot is not None and self._registry is not None and self._phase in _SERVING:
             self._autopilot.step()
             if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER // MILLISECOND:
                 self._warn_of_lost_quorum()
@@ -349,7 +391,7 @@ class ServerPart:
 
     def _retire(self) -> None:
         """Stop the store of a former ID, and join again."""
-        if self._stopped or self._leaving or self._store is None or self._registry is None:
+        if self._phase is not _Phase.RETIRING or self._store is None or self._registry is None:
             return
         self._registry.registry.barrier.close()
         self._listeners.pop().close()
@@ -358,7 +400,7 @@ class ServerPart:
         self._env.call_at(self._env.now() + _RETIRE_AFTER, self._env.collect_garbage)
         self._env.advanced.clear()
         self._store = self._registry = self._autopilot = None
-        self._retiring = False
+        self._enter(_Phase.RUNNING)
         self._membership.rejoin()
         self._update()
 
@@ -366,8 +408,8 @@ class ServerPart:
         self._env.call_soon(self._update)
 
     def _fail(self, reason: str) -> None:
-        if not self._stopped:
-            self._stopped = True
+        if self._phase is not _Phase.STOPPED:
+            self._enter(_Phase.STOPPED)
             log.error("%s", reason)
             self._env.end(1)
 
