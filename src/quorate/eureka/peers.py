@@ -152,7 +152,7 @@ class _PeerNode:
         def callback(status: int, content: bytes) -> None:
             self._exchange = None
             if status == 200:
-                self._log_health("")
+                self._log_health(None)
                 self._on_batch_response(list(sent.items()), content)
                 self._soon(_BATCH_DELAY if self._waiting else _RETRY_DELAY)
             else:
@@ -167,7 +167,7 @@ class _PeerNode:
         path = self._peer.path + path
         return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT, callback, _RESPONSE_MAX)
 
-    def _log_health(self, error: str) -> None:
+    def _log_health(self, error: str | None) -> None:
         """Log when the peer becomes unreachable or reachable."""
         if error and self._healthy:
             log.warning("cannot replicate to Eureka server %s: %s", self._peer, error)
@@ -210,7 +210,7 @@ class _PeerNode:
                 self._log_health(f"status {status}" if status else content.decode("utf-8", "replace"))
                 self._timer = self._env.call_at(self._env.now() + _RETRY_DELAY, self._fetch)
                 return
-            self._log_health("")
+            self._log_health(None)
             try:
                 for app in json.loads(content)["applications"]["application"]:
                     for fields in app["instance"]:

@@ -127,17 +127,17 @@ _identity = attrgetter("id", "address", "tagged_addresses", "meta")
 """Returns the fields of a node that a registration sets."""
 
 
-def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str:
-    """Return Consul's error if ``new`` may not take the name of ``holder``, or else an empty string.
+def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str | None:
+    """Return Consul's error if ``new`` may not take the name of ``holder``, or else None.
 
     A node whose ``serfHealth`` is not critical reserves its name against other IDs. If it has no ID, it may get one,
     but not from a node that is ``renaming``. Source: ``ensureNodeTxn`` in Consul's state store.
     """
     serf = None if holder is None else holder.check(SERF_HEALTH)
     if holder is None or serf is None or serf.status == CRITICAL or new.id in ("", holder.id):
-        return ""
+        return None
     if not holder.id and not renaming:
-        return ""
+        return None
     who = f'"{new.id}" ({new.address})' if renaming else f'"{new.id}"'
     return (
         f"failed inserting node: Error while renaming Node ID: {who}: "

@@ -131,14 +131,14 @@ class Membership:
                 found[name] = member, ALIVE if is_alive(node) else FAILED
         return sorted(found.values())
 
-    def conflict(self, member: AgentMember, process: str, secret: str) -> str:
-        """Return why the agent may not have its node, or an empty string."""
+    def conflict(self, member: AgentMember, process: str, secret: str) -> str | None:
+        """Return why the agent may not have its node, or None."""
         if self._left.get(member.name, {}).get("process") == process != "":
             return f"node {member.name!r} has left the cluster"
         own = self._nodes().get(member.name)
         is_owner = has_secret(own, secret)
         if is_owner and member_of(own) == member:
-            return ""
+            return None
         # Agents send their tokens to the servers, so an agent must not be able to pose as one.
         address = self._registry.members.alive.get(member.name)
         if address is not None and not (member.server and address == join_host_port(member.address, member.port)):
@@ -152,7 +152,7 @@ class Membership:
             # A renamed agent replaces its old node, and proves with its secret that this is its own.
             if other.id == member.id and (other.address != member.address or not has_secret(node, secret)):
                 return f"Member '{member.name}' has conflicting node ID '{member.id}' with member '{other.name}'"
-        return ""
+        return None
 
     def _tombstones(self) -> dict[str, Document]:
         """Return the agents that left within a day, oldest first."""

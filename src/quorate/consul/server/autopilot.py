@@ -123,14 +123,14 @@ class Autopilot:
             self._start_removal(dead, lambda error: None)
         return bool(dead)
 
-    def _dead_voter(self) -> str:
-        """Return the ID of a voter whose removal is due, or an empty string."""
+    def _dead_voter(self) -> str | None:
+        """Return the ID of a voter whose removal is due, or None."""
         count, settings = len(self._membership.state.voters), self.settings()
         if settings["CleanupDeadServers"] and count > max(_VOTERS_MIN, settings["MinQuorum"]):
             for id_, since in self._missing_since.items():
                 if self._env.now() - since >= DEAD_AFTER[count % 2] and not self._removal_error(id_):
                     return id_
-        return ""
+        return None
 
     def _reaped(self, error: str) -> None:
         self._reaping = False
@@ -196,13 +196,13 @@ class Autopilot:
         is_self = voter.id == self._membership.state.id
         return is_self or (voter.id in self._membership.statuses() and self._host.linked(voter.store_id))
 
-    def _removal_error(self, id_: str) -> str:
-        """Return why the removal of a voter would stop the cluster, or an empty string."""
+    def _removal_error(self, id_: str) -> str | None:
+        """Return why the removal of a voter would stop the cluster, or None."""
         rest = [voter for voter in self._membership.state.voters if voter.id != id_]
         running = sum(map(self._is_running, rest))
         if not rest:
             return "it is the only server"
-        return "" if running > len(rest) // 2 else f"only {running} of the other {len(rest)} servers respond"
+        return None if running > len(rest) // 2 else f"only {running} of the other {len(rest)} servers respond"
 
     def _start_removal(self, id_: str, done: Callable[[QuorateError | None], None]) -> None:
         state = self._membership.state

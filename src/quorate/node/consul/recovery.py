@@ -175,19 +175,19 @@ class Recovery:
         self.pending = False
 
 
-def _quorum_among(statuses: Iterable[Status]) -> str:
-    """Return the names of the servers that form a quorum without a recovery, or an empty string."""
+def _quorum_among(statuses: Iterable[Status]) -> str | None:
+    """Return the names of the servers that form a quorum without a recovery, or None."""
     running = {one.state.id: one for one in statuses if not one.recovering and not one.state.removed}
     for state in [one.state for one in running.values()]:
         names = sorted(running[voter.id].contact.name for voter in state.voters if voter.id in running)
         if len(names) > len(state.voters) // 2:
             return ", ".join(names)
-    return ""
+    return None
 
 
-def _ahead_of(end: int, statuses: Iterable[Status]) -> str:
-    """Return the names of the servers that have applied entries after ``end``, or an empty string."""
-    return ", ".join(sorted(one.contact.name for one in statuses if one.state.served and one.applied > end))
+def _ahead_of(end: int, statuses: Iterable[Status]) -> str | None:
+    """Return the names of the servers that have applied entries after ``end``, or None."""
+    return ", ".join(sorted(one.contact.name for one in statuses if one.state.served and one.applied > end)) or None
 
 
 def _other_addresses(data: bytes, path: str, config: AgentConfig) -> list[str]:

@@ -50,9 +50,9 @@ class _TcpCheck(BaseHandler):
     """Opens a TCP connection and closes it at once."""
 
     def __init__(
-        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str], None]
+        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str | None], None]
     ) -> None:
-        self._callback: Callable[[str], None] | None = callback
+        self._callback: Callable[[str | None], None] | None = callback
         env.connect(*address, self, timeout)
 
     def cancel(self) -> None:
@@ -60,7 +60,7 @@ class _TcpCheck(BaseHandler):
 
     def connected(self, connection: Connection) -> None:
         connection.close()
-        self._end("")
+        self._end(None)
 
     def received(self, data: bytes) -> None:
         """Ignore the server's data."""
@@ -68,7 +68,7 @@ class _TcpCheck(BaseHandler):
     def closed(self, reason: str) -> None:
         self._end(reason)
 
-    def _end(self, error: str) -> None:
+    def _end(self, error: str | None) -> None:
         callback, self._callback = self._callback, None
         if callback is not None:
             callback(error)
@@ -156,7 +156,7 @@ class _Probe:
         target, _, service = check.target.partition("/")
         address = _address(target)
 
-        def callback(what: str, success: str, error: str) -> None:
+        def callback(what: str, success: str, error: str | None) -> None:
             self._result(CRITICAL if error else PASSING, f"{what} {check.target}: {error or success}")
 
         if check.kind == TCP:

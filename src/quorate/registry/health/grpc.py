@@ -38,16 +38,16 @@ def _health_check_request(service: str) -> bytes:
 class _Http2Check:
     """One check on its own connection. The object is the handler of that connection.
 
-    ``callback`` is called once, with an empty string for a success and with the reason otherwise.
+    ``callback`` is called once, with None for a success and with the reason otherwise.
     """
 
-    def __init__(self, callback: Callable[[str], None]) -> None:
+    def __init__(self, callback: Callable[[str | None], None]) -> None:
         from h2.config import H2Configuration
         from h2.connection import H2Connection
 
         self._http2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
         self._http2.initiate_connection()
-        self._callback: Callable[[str], None] | None = callback
+        self._callback: Callable[[str | None], None] | None = callback
         self._connection: Connection | None = None
         self._received = 0
         self._message = b""
@@ -60,7 +60,7 @@ class _Http2Check:
     def cancel(self) -> None:
         """Abort the call without calling the callback."""
         self._callback = None
-        self._finish("")
+        self._finish(None)
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -84,31 +84,30 @@ class _Http2Check:
         # h2 drops all events of a call if one frame fails, as a PING after GOAWAY does. So that a complete response
         # still counts, each piece is too short to complete more than one frame.
         for start in range(0, len(data), _FRAME_HEADER_SIZE):
-            error = self._feed(data[start : start + _FRAME_HEADER_SIZE])
-            if error is not None:
-                self._finish(error)
+            if self._feed(data[start : start + _FRAME_HEADER_SIZE]):
                 return
         if self._connection is not None and (acknowledgements := self._http2.data_to_send()):
             self._connection.write(acknowledgements)
 
-    def _feed(self, data: bytes) -> str | None:
-        """Parse ``data``. Return the argument for the callback once the call has ended, and None before."""
+    def _feed(self, data: bytes) -> bool:
+        """Parse ``data``, and return whether that has finished the check."""
         from h2 import events, exceptions
 
         try:
             new_events = self._http2.receive_data(data)
         except exceptions.H2Error as error:
-            return f"{_NOT_HTTP2}: {error}"
+            self._finish(f"{_NOT_HTTP2}: {error}")
+            return True
         for event in new_events:
             if isinstance(event, events.DataReceived):
                 self._message += event.data
             elif isinstance(event, events.StreamEnded):
-                return _error_of(self._message[_PREFIX_SIZE:])
+                self._finish(_error_of(self._message[_PREFIX_SIZE:]))
             elif isinstance(event, events.PingAckReceived) and isinstance(self, PingCheck):
-                return ""
+                self._finish(None)
             elif isinstance(event, events.StreamReset | events.ConnectionTerminated):
-                return "the server refused the call"
-        return None
+                self._finish("the server refused the call")
+        return self._callback is None
 
     def writing_paused(self) -> None:
         """Do nothing: the request is small."""
@@ -124,7 +123,7 @@ class _Http2Check:
         self._timer = None
         self._finish("no response within the timeout")
 
-    def _finish(self, error: str) -> None:
+    def _finish(self, error: str | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -141,7 +140,7 @@ class PingCheck(_Http2Check):
     """Sends a PING frame, and succeeds when the server acknowledges it."""
 
     def __init__(
-        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str], None]
+        self, env: Environment, address: tuple[str, int], timeout: int, callback: Callable[[str | None], None]
     ) -> None:
         super().__init__(callback)
         self._http2.ping(bytes(8))
@@ -157,7 +156,7 @@ class GrpcCheck(_Http2Check):
         service: The gRPC service to check; empty for the whole server.
         scheme: "http" or "https".
         timeout: The timeout of the whole call.
-        callback: Called once, with an empty string if the service is serving and with the reason otherwise.
+        callback: Called once, with None if the service is serving and with the reason otherwise.
 
     Raises:
         ValueError: The service's name is too long.
@@ -170,7 +169,7 @@ class GrpcCheck(_Http2Check):
         service: str,
         scheme: str,
         timeout: int,
-        callback: Callable[[str], None],
+        callback: Callable[[str | None], None],
     ) -> None:
         if len(service) > _SERVICE_MAX:
             raise ValueError(f"the service name has {len(service)} characters, expected at most {_SERVICE_MAX}")
@@ -189,7 +188,7 @@ class GrpcCheck(_Http2Check):
         self._start(env, address, timeout)
 
 
-def _error_of(message: bytes) -> str:
+def _error_of(message: bytes) -> str | None:
     if message == _SERVING:
-        return ""
+        return None
     return "not serving" if message else "the service is unknown, or the server has no health service"
