@@ -62,9 +62,9 @@ def test_a_client_joins_through_another_client(tmp_path: Path, kind: str) -> Non
         first = agents.client("a", agents.server("s1", settings=settings), settings=settings)
         agents.client("b", first, settings=settings)
         for name, other in (("other-key", {"encrypt": key()}), ("other-datacenter", settings | {"datacenter": "dc2"})):
-            stranger = agents.start(name, settings=other)
-            stranger.request("PUT", f"/v1/agent/join/{first.lan}")
-            assert stranger.request("GET", "/v1/kv/a")[:2] == (500, b"No known Consul servers")
+            outsider = agents.start(name, settings=other)
+            outsider.request("PUT", f"/v1/agent/join/{first.lan}")
+            assert outsider.request("GET", "/v1/kv/a")[:2] == (500, b"No known Consul servers")
 
 
 @pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
@@ -117,13 +117,13 @@ def test_only_an_agent_with_the_key_and_a_certificate_joins_a_verified_server(tm
         value = os.urandom(400_000)
         wait_until(lambda: client.request("PUT", "/v1/kv/large", value).status == 200, TIMEOUT_S, "a write")
         wait_until(lambda: client.request("GET", "/v1/kv/large?raw").body == value, TIMEOUT_S, "a read")
-        strangers = {
+        outsiders = {
             "other-key": good | {"encrypt": key()},
             "no-certificate": shared,
             "other-name": good | {"domain": "x"},
         }
-        for name, settings in strangers.items():
-            stranger = agents.start(name, settings=settings)
-            assert stranger.request("PUT", f"/v1/agent/join/{server.lan}").status == 500
-            assert stranger.request("GET", "/v1/kv/large")[:2] == (500, b"No known Consul servers")
+        for name, settings in outsiders.items():
+            outsider = agents.start(name, settings=settings)
+            assert outsider.request("PUT", f"/v1/agent/join/{server.lan}").status == 500
+            assert outsider.request("GET", "/v1/kv/large")[:2] == (500, b"No known Consul servers")
             assert server.get(f"/v1/catalog/node/{name}") is None

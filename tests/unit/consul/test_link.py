@@ -239,11 +239,11 @@ def test_clients_cannot_send_an_agents_requests_or_name_another_node() -> None:
 def test_an_agent_that_may_not_join_gets_nothing(settings: dict[str, Any]) -> None:
     cluster = Cluster(key=b"k" * 32)
     cluster.agent("a")
-    stranger = cluster.agent("b", joins=False, **settings)
-    response = stranger.request("GET", "/v1/status/leader").response
+    outsider = cluster.agent("b", joins=False, **settings)
+    response = outsider.request("GET", "/v1/status/leader").response
     assert response is not None
     assert (response.status, response.body) == (500, b"No known Consul servers")
-    assert (serf(cluster.servers[0], "b"), members(stranger)) == ("", {"b": 1})
+    assert (serf(cluster.servers[0], "b"), members(outsider)) == ("", {"b": 1})
 
 
 def test_start_join_and_retry_max_end_an_agent_without_servers() -> None:

@@ -118,8 +118,8 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         check_output_max_size=_in_range(settings, "check_output_max_size", 1, _DEFAULT.check_output_max_size),
         discard_check_output=get("discard_check_output", default=False),
         enable_agent_tls_for_checks=get("enable_agent_tls_for_checks", default=False),
-        session_ttl_min=_in_range(settings, "session_ttl_min", 0, 0, most=24 * 3600) or _DEFAULT.session_ttl_min,
-        raft_multiplier=_in_range(settings, "performance.raft_multiplier", 1, _DEFAULT.raft_multiplier, most=10),
+        session_ttl_min=_in_range(settings, "session_ttl_min", 0, 0, maximum=24 * 3600) or _DEFAULT.session_ttl_min,
+        raft_multiplier=_in_range(settings, "performance.raft_multiplier", 1, _DEFAULT.raft_multiplier, maximum=10),
         rpc_hold_timeout=_in_range(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
         acl=_acl(settings, datacenter),
         https_tls=_tls(settings, "https"),
@@ -162,10 +162,10 @@ def _warn_of_readable_secrets(settings: Settings) -> None:
         settings.warnings.append(f"{file} contains secrets, and all users may read it: chmod o-r {file}")
 
 
-def _in_range(settings: Settings, key: str, least: int, default: float, most: float = math.inf) -> Any:
+def _in_range(settings: Settings, key: str, minimum: int, default: float, maximum: float = math.inf) -> Any:
     value = settings.get(key, default=default)
-    if not least <= value <= most:
-        limit = f"at least {least}" if value < least else f"at most {most}"
+    if not minimum <= value <= maximum:
+        limit = f"at least {minimum}" if value < minimum else f"at most {maximum}"
         unit = " seconds" if KEYS[key].kind == DURATION else ""
         raise settings.values[key].error(f"expected {limit}{unit}, found {settings.values[key].value}")
     return value
@@ -252,8 +252,8 @@ def _limits(settings: Settings) -> Limits:
     default = _DEFAULT.limits
     return Limits(
         _in_range(settings, "limits.http_max_conns_per_client", 0, default.http_max_conns_per_client),
-        _in_range(settings, "limits.kv_max_value_size", 1, default.kv_max_value_size, most=_KV_VALUE_MAX),
-        _in_range(settings, "limits.txn_max_req_len", 1, default.txn_max_req_len, most=_TXN_MAX),
+        _in_range(settings, "limits.kv_max_value_size", 1, default.kv_max_value_size, maximum=_KV_VALUE_MAX),
+        _in_range(settings, "limits.txn_max_req_len", 1, default.txn_max_req_len, maximum=_TXN_MAX),
     )
 
 

@@ -129,17 +129,19 @@ class _Resolution:
             response.set_rcode(dns.rcode.NOTIMP)
         else:
             small = min(self._settings.udp_answer_limit, _UDP_RECORDS_MAX)
-            most = small if limit <= UDP_SIZE_MAX else limit // (_SRV_SIZE_MIN if kind == SRV else _ADDRESS_SIZE_MIN)
+            count_max = (
+                small if limit <= UDP_SIZE_MAX else limit // (_SRV_SIZE_MIN if kind == SRV else _ADDRESS_SIZE_MIN)
+            )
             entries = self._find(name, kind, 0)
             # One more entry shows whether any are omitted.
-            if found := list(islice(entries or (), most + 1)):
-                return self._fit(response, found, most, limit)
+            if found := list(islice(entries or (), count_max + 1)):
+                return self._fit(response, found, count_max, limit)
             response.set_rcode(dns.rcode.NXDOMAIN if entries is None else dns.rcode.NOERROR)
             _add(response.authority, [self._soa()])
         return _wire(response)
 
-    def _fit(self, response: dns.message.Message, found: Sequence[_Entry], most: int, limit: int) -> bytes:
-        count = min(len(found), most)
+    def _fit(self, response: dns.message.Message, found: Sequence[_Entry], count_max: int, limit: int) -> bytes:
+        count = min(len(found), count_max)
         while True:
             if not count or (count < len(found) and self._settings.enable_truncate):
                 response.flags |= dns.flags.TC

@@ -156,11 +156,11 @@ class SessionEndpoints:
             ttl = parse_duration(text)
         except ValueError as error:
             raise HttpError(500, f"Session TTL '{text}' invalid: {error}") from None
-        least = self._settings.session_ttl_min
-        if ttl and not least <= ttl <= TTL_MAX:
+        minimum = self._settings.session_ttl_min
+        if ttl and not minimum <= ttl <= TTL_MAX:
             raise HttpError(
                 500,
-                f"Invalid Session TTL '{ttl}', must be between [{format_duration(least)}={format_duration(TTL_MAX)}]",
+                f"Invalid Session TTL '{ttl}', must be between [{format_duration(minimum)}={format_duration(TTL_MAX)}]",
             )
         return ttl
 

@@ -119,10 +119,10 @@ class HttpCheck:
         elif status in _REDIRECTS and location and self._follow:
             self._redirect(status, location)
         else:
-            line = f"{status} {response.reason.decode(errors='replace')}"
+            status_line = f"{status} {response.reason.decode(errors='replace')}"
             text = response.body[-self._output_max :].decode(errors="replace")
             result = PASSING if 200 <= status < 300 else WARNING if status == 429 else CRITICAL
-            self._callback(result, f"{self._title}: {line} Output: {text}")
+            self._callback(result, f"{self._title}: {status_line} Output: {text}")
 
     def _redirect(self, status: int, location: str) -> None:
         if self._requests >= _REQUESTS_MAX:
