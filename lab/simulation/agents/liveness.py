@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from lab.simulation.agents.world import Process, World
 from quorate.common.time_units import SECOND
-from quorate.consul.rpc.membership import is_alive
+from quorate.consul.rpc.agent_membership import is_alive
 from quorate.consul.timings import SERF_TTL
 from quorate.registry.state.records import Node
 

@@ -16,8 +16,8 @@ from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.syncer import Syncer
 from quorate.consul.endpoints import members
 from quorate.consul.endpoints.kv import KvEndpoint
-from quorate.consul.rpc import membership
-from quorate.consul.rpc.membership import Membership
+from quorate.consul.rpc import agent_membership
+from quorate.consul.rpc.agent_membership import AgentMembership
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.net.http.message import Pending, Request, Response
@@ -28,7 +28,7 @@ _write = KvEndpoint._write
 _plan = members._plan
 _call = failover._Call.__init__
 _compare = Syncer._compare
-_heartbeat = Membership.heartbeat
+_heartbeat = AgentMembership.heartbeat
 
 
 def _acknowledge_from_memory(self: LocalState, done: Done) -> None:
@@ -36,7 +36,7 @@ def _acknowledge_from_memory(self: LocalState, done: Done) -> None:
 
 
 def _plan_in_any_epoch(name: str, epoch: str, writes: Any, change: Transaction) -> None:
-    _plan(name, membership.epoch_of(change.node(name)), writes, change)
+    _plan(name, agent_membership.epoch_of(change.node(name)), writes, change)
 
 
 def _remove_from_all_nodes(name: str, epoch: str, writes: Any, change: Transaction) -> None:
@@ -52,8 +52,8 @@ def _compare_only_local_items(self: Syncer, inventory: Any) -> None:
     _compare(self, {**inventory, "items": known})
 
 
-def _acknowledge_at_once(self: Membership, member: Any, process: str, secret: str, done: Done) -> None:
-    is_known = membership.has_secret(self._nodes().get(member.name), secret)
+def _acknowledge_at_once(self: AgentMembership, member: Any, process: str, secret: str, done: Done) -> None:
+    is_known = agent_membership.has_secret(self._nodes().get(member.name), secret)
     _heartbeat(self, member, process, secret, (lambda error: None) if is_known else done)
     if is_known:
         done("")
@@ -107,7 +107,7 @@ BUGS: Final = Catalog(
     _bug(
         "heartbeat-not-committed",
         "A server acknowledges a heartbeat before it is in the log.",
-        Patch(Membership, "heartbeat", _acknowledge_at_once),
+        Patch(AgentMembership, "heartbeat", _acknowledge_at_once),
         faults=("server_cut",),
         options=_SHORT,
     ),
@@ -122,7 +122,7 @@ BUGS: Final = Catalog(
     _bug(
         "late-failure",
         "The servers wait two seconds too long for a heartbeat.",
-        Patch(membership, "_SERF", membership._SERF._replace(ttl_ms=10_000)),
+        Patch(agent_membership, "_SERF", agent_membership._SERF._replace(ttl_ms=10_000)),
         faults=("host_dies",),
         options={"faults": 4},
     ),

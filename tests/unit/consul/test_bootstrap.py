@@ -15,8 +15,8 @@ from lab.simulation.engine.trace import Trace
 from quorate.common.environment import BaseHandler, Connection
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.server import state as records
-from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
+from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact, State, Status, Voters
 from quorate.errors import CorruptionError
 from quorate.net.http.message import Request, Response

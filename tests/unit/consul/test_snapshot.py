@@ -9,8 +9,8 @@ from tests.support.virtual_servers import HTTP, VirtualServers
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.consul.endpoints.snapshot import archive
+from quorate.consul.rpc.agent_membership import AgentMembership
 from quorate.consul.rpc.member import AgentMember
-from quorate.consul.rpc.membership import Membership
 from quorate.kv.protocol.commands import STAGED_ROW
 from quorate.kv.protocol.rows import Row, pack_row
 from quorate.kv.store.backup import SKIPPED
@@ -131,7 +131,7 @@ def test_a_restore_that_removes_all_queries_wakes_their_readers(servers: Virtual
     assert parked.json == []
 
 
-def join(servers: VirtualServers, membership: Membership, member: AgentMember) -> str:
+def join(servers: VirtualServers, membership: AgentMembership, member: AgentMember) -> str:
     errors: list[str] = []
     servers.world.enter(1, partial(membership.heartbeat, member, "process", "secret", errors.append))
     servers.until(lambda: bool(errors), "the heartbeat is answered")
@@ -139,13 +139,13 @@ def join(servers: VirtualServers, membership: Membership, member: AgentMember) -
 
 
 def test_another_clusters_agents_neither_displace_live_ones_nor_become_servers(servers: VirtualServers) -> None:
-    old = Membership(servers.catalogs[1])
+    old = AgentMembership(servers.catalogs[1])
     assert not join(servers, old, AgentMember("a", "old", "10.8.0.1", 8301, False))
     assert not join(servers, old, AgentMember("node-1", "server", servers.world.machines[1].address, HTTP, True))
     servers.put("session/create", node="node-1")
     file = save(servers)
     with VirtualServers() as new:
-        membership, live = Membership(new.catalogs[1]), AgentMember("a", "new", "10.7.0.1", 8301, False)
+        membership, live = AgentMembership(new.catalogs[1]), AgentMember("a", "new", "10.7.0.1", 8301, False)
         assert not join(new, membership, live)
         new.put("snapshot", file)
         assert not join(new, membership, live)

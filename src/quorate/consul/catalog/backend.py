@@ -66,7 +66,7 @@ class CatalogBackend:
         self.server_port: Callable[[str], int] = lambda member: 0
         """Returns a member's ``ports.server`` for the service "consul", or 0 if it is unknown."""
         self.server_agents: dict[str, int] = {}
-        """The agent port of each node whose agent is a server, alive or failed. ``rpc.membership`` keeps it."""
+        """The agent port of each node whose agent is a server, alive or failed. ``AgentMembership`` keeps it."""
         self._names: dict[str, dict[str, None]] = {}
         """Service names by their lower-case form, because Consul ignores case."""
         self._node_names: dict[str, dict[str, None]] = {}

@@ -19,8 +19,8 @@ from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import Endpoint, after_barrier
 from quorate.consul.rpc import protocol
+from quorate.consul.rpc.agent_membership import AgentMembership, epoch_of, has_secret, is_alive
 from quorate.consul.rpc.member import ALIVE, AgentMember
-from quorate.consul.rpc.membership import Membership, epoch_of, has_secret, is_alive
 from quorate.consul.rpc.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Record, for_catalog
 from quorate.net.http import json_body
 from quorate.net.http.message import Pending, Request, Response
@@ -51,7 +51,7 @@ class AgentEndpoints:
     """The endpoints for agents. A server adds ``endpoints`` to its router, and passes ``PREFIX`` to ``route``."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
-        self.membership = Membership(backend)
+        self.membership = AgentMembership(backend)
         self._backend = backend
         self._registry = backend.registry
         self._access = access

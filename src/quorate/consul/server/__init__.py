@@ -1,6 +1,6 @@
 """The parts that turn ``quorate consul agent -server`` processes into one cluster (docs/decisions/0038).
 
 ``multiplexer`` carries all traffic between servers on one port. ``discovery`` finds the other servers and polls their
-status. ``membership`` forms or joins a cluster, and keeps the durable ``state``. ``autopilot`` changes the servers.
-``quorate.node.consul.server`` connects them with the key-value store and the registry.
+status. ``server_membership`` forms or joins a cluster, and keeps the durable ``state``. ``autopilot`` changes the
+servers. ``quorate.node.consul.server`` connects them with the key-value store and the registry.
 """

@@ -12,8 +12,8 @@ from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER
-from quorate.consul.rpc.membership import Membership, is_alive
-from quorate.consul.server.membership import ServerMembership
+from quorate.consul.rpc.agent_membership import AgentMembership, is_alive
+from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
 from quorate.consul.timings import DEAD_AFTER
 from quorate.errors import QuorateError
@@ -47,7 +47,7 @@ class Autopilot:
     """
 
     def __init__(
-        self, config: AgentConfig, membership: ServerMembership, host: Host, registry: Registry, agents: Membership
+        self, config: AgentConfig, membership: ServerMembership, host: Host, registry: Registry, agents: AgentMembership
     ) -> None:
         self._env = registry.env
         self._config = config

@@ -20,7 +20,7 @@ from quorate.consul.http.parameters import has, number
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.consul.server.autopilot import SETTINGS, Autopilot
-from quorate.consul.server.membership import ServerMembership
+from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction

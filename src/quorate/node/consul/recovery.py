@@ -1,8 +1,8 @@
 """Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json`` (docs/decisions/0038).
 
 The listed servers wait for one another without a store. The one with the best log writes it as the snapshot of a new
-cluster, and ``membership`` makes the others join that. No old file changes, so a crash only repeats these steps. A
-server removes ``peers.json`` after it has stored its new state, and before its store starts. So the file is left over
+cluster, and ``server_membership`` makes the others join that. No old file changes, so a crash only repeats these steps.
+A server removes ``peers.json`` after it has stored its new state, and before its store starts. So the file is left over
 if that state has never served.
 """
 
@@ -22,7 +22,7 @@ from quorate.consensus.paxos import offline, snapshots
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.terms import Term
 from quorate.consul.config import AgentConfig
-from quorate.consul.server.membership import ServerMembership
+from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import STORE, State, Status, Voter
 from quorate.errors import StorageError, UsageError
 from quorate.kv.store.backup import renew

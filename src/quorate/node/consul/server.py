@@ -28,9 +28,9 @@ from quorate.consul.rpc.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
 from quorate.consul.server.autopilot import Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
-from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.operator import FORCE_LEAVE, STATUS_LEADER, OperatorEndpoints
+from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact, State, Status, Voter
 from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.net.backlog import Backlog

@@ -20,7 +20,7 @@ from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.responses import headers, respond_later
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import Callback, KvBackend, locked, result_of
-from quorate.consul.rpc.membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
+from quorate.consul.rpc.agent_membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
 from quorate.consul.rpc.protocol import AGENT
 from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.commands import RESERVED, STAGED_ITEM, STAGED_LEASE, STAGED_ROW

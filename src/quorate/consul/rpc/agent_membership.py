@@ -72,7 +72,7 @@ def _is_intact(node: Node, member: AgentMember) -> bool:
     return expires and (member_of(node), node.id, node.address) == (member, member.id, member.address)
 
 
-class Membership:
+class AgentMembership:
     """Admits, lists and removes agents, on one server."""
 
     def __init__(self, backend: CatalogBackend) -> None:
