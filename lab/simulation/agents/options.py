@@ -1,4 +1,4 @@
-"""The options of a run: a store as in ``simulation.paxos``, whose members are servers, and client agents."""
+"""The options of a run: a store as in ``lab.simulation.paxos``, whose members are servers, and client agents."""
 
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,6 +1,6 @@
 """The simulation of the key-value store as a participant in two-phase commit.
 
-It has the faults of ``simulation.paxos``, and coordinators that die or pause.
+It has the faults of ``lab.simulation.paxos``, and coordinators that die or pause.
 
 ``client``
     a process's store client: it sends and retries requests, and waits for locks with the production code;

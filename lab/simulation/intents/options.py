@@ -1,4 +1,4 @@
-"""The options of a run, drawn from its seed: the members of ``simulation.paxos``, and the workload.
+"""The options of a run, drawn from its seed: the members of ``lab.simulation.paxos``, and the workload.
 
 Times are nanoseconds.
 """

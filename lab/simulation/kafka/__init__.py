@@ -11,5 +11,5 @@
 ``faults``, ``byzantine``
     Kafka's own faults, such as wiped disks, rolling restarts, reassignments and forged fetches;
 ``run``
-    the phases of a run, checked by the rules of Jepsen's Kafka checker (``verification.checkers.kafka``).
+    the phases of a run, checked by the rules of Jepsen's Kafka checker (``lab.checkers.kafka``).
 """

@@ -1,4 +1,4 @@
-"""The forged Fetch requests and responses of a broker (see ``simulation.engine.byzantine``).
+"""The forged Fetch requests and responses of a broker (see ``lab.simulation.engine.byzantine``).
 
 Controllers use Paxos among themselves, and the Paxos simulation has its own faulty peer.
 """

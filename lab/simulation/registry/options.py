@@ -1,4 +1,4 @@
-"""The options of a run: a store as in ``simulation.paxos``, whose members run the registry."""
+"""The options of a run: a store as in ``lab.simulation.paxos``, whose members run the registry."""
 
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""The invalid messages of a faulty sentinel (see ``simulation.engine.byzantine``): hellos, vote requests and votes.
+"""The invalid messages of a faulty sentinel (see ``lab.simulation.engine.byzantine``): hellos, vote requests and votes.
 
 They carry the sentinel's own run id, and use its own links. Their epochs are absurd, negative, long past or far ahead.
 An epoch that is only far ahead is accepted, and the sentinels continue from it. The faulty sentinel never announces a

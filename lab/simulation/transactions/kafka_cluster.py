@@ -1,7 +1,7 @@
 """A model of an Apache Kafka cluster, as a transactional producer of KIP-890 sees it.
 
 The transaction coordinator's rules are those of ``kafka.coordinator.transaction.transitions``. Replication is simulated
-separately, in ``simulation.kafka``: here an acknowledged write is never lost.
+separately, in ``lab.simulation.kafka``: here an acknowledged write is never lost.
 """
 
 import zlib

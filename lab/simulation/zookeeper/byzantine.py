@@ -1,4 +1,4 @@
-"""The forged messages of an ensemble member (see ``simulation.engine.byzantine``).
+"""The forged messages of an ensemble member (see ``lab.simulation.engine.byzantine``).
 
 The faulty peer changes some of the messages that its correct core sends, and adds others.
 """

@@ -1,4 +1,4 @@
-"""Converts between ZooKeeper requests and replies and the history format of ``verification.checkers.zookeeper``."""
+"""Converts between ZooKeeper requests and replies and the history format of ``lab.checkers.zookeeper``."""
 
 from collections.abc import Mapping
 from typing import Any, Final

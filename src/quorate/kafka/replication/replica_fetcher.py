@@ -5,6 +5,9 @@ There is one connection, with one fetch session, to each broker that leads parti
 A fetch offset also acknowledges all records before it. So a request is sent only when all records of the last response
 are stored. A second request may be sent while the first waits at the leader, which then responds to the first
 immediately. So a partition that is new, or has just received records, need not wait until the idle ones have data.
+
+If the logs have diverged, the leader finds the last common epoch (``isr.find_divergence``), and ``partition`` chooses
+the offset to which this follower truncates.
 """
 
 from functools import partial
