@@ -49,6 +49,10 @@ RETIRED_WORDS = {
     "riding": "write set",
     "sieve": "filter",
     "liar": "faulty peer",
+    "stranger": "foreign server",
+    "strangers": "foreign servers",
+    "obstacle": "blocker",
+    "obstacles": "blockers",
 }
 """Words that no identifier may contain, each with the usual replacement."""
 STANDARD_TERMS = re.compile(r"look_?up|udp_answer_limit|ask_period|ASK_PERIOD", re.IGNORECASE)

@@ -44,7 +44,11 @@ _HOUR_MS: Final = 3_600_000
 
 _METHOD_NAMES: Final = {"liar": "byzantine", "late_answers": "delayed_replies"}
 """The fault kinds whose methods have another name."""
-_STREAM_LABELS: Final = {"lost_promise": "word_lost", "delayed_leader_messages": "late_words"}
+_STREAM_LABELS: Final = {
+    "lost_promise": "word_lost",
+    "delayed_leader_messages": "late_words",
+    "rogue_client": "stranger",
+}
 """The fault kinds whose random streams have another label. A new label changes the runs of the recorded seeds."""
 
 FaultEvent = list[Any]

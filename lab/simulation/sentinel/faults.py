@@ -46,19 +46,19 @@ class Nemesis(nemesis.Nemesis):
 
     def _draw_handover(self, stream: RandomStream) -> list[Any]:
         world = self._world
-        obstacle = stream.choice(("WRITE", "ALL", "hang", "none"))
+        hold = stream.choice(("WRITE", "ALL", "hang", "none"))
         duration, delay = stream.between(10, 8000), stream.log_uniform(world.options["delay"], SECOND)
-        return [world.leader(), obstacle, duration, delay, stream.choice(world.sentinels), stream.between(0, 3)]
+        return [world.leader(), hold, duration, delay, stream.choice(world.sentinels), stream.between(0, 3)]
 
-    def _handover(self, master: int, obstacle: str, duration_ms: int, delay: int, sentinel: int, variant: int) -> None:
+    def _handover(self, master: int, hold: str, duration_ms: int, delay: int, sentinel: int, variant: int) -> None:
         """Stall the master and request a failover. Odd variants are COORDINATED, and 2 and 3 stall the master last."""
         world = self._world
 
         def stall() -> None:
-            if obstacle == "hang":
+            if hold == "hang":
                 self._replay([0, "pause", master, duration_ms * MILLISECOND])
-            elif obstacle in ("WRITE", "ALL"):
-                self._send(master, "CLIENT", "PAUSE", duration_ms, obstacle)
+            elif hold in ("WRITE", "ALL"):
+                self._send(master, "CLIENT", "PAUSE", duration_ms, hold)
 
         def request() -> None:
             self._switchover(sentinel, *["COORDINATED"] * (variant % 2))
@@ -353,10 +353,10 @@ class Nemesis(nemesis.Nemesis):
             env.machine.enter(env, byzantine.send_invalid, faulty_peer.stream, monitor, monitor.masters[MASTER])
         return world.time_unit // 4
 
-    def _draw_stranger(self, stream: RandomStream) -> list[int]:
+    def _draw_rogue_client(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.member_ids), stream.between(0, 4), stream.choice(self._world.sentinels)]
 
-    def _stranger(self, sid: int, kind: int, pretended: int) -> None:
+    def _rogue_client(self, sid: int, kind: int, pretended: int) -> None:
         """Send a Sentinel protocol message to a server or sentinel.
 
         The sender is a client that is not a sentinel of this master.

@@ -59,8 +59,8 @@ class HealthCheck:
     def _reasons(self) -> list[str]:
         """Return each running sentinel's reason why no failover is possible, which is empty if it has none."""
         monitors = filter(None, map(self._world.monitor, self._world.sentinels))
-        obstacles = [monitor.health(monitor.masters[MASTER]).obstacle for monitor in monitors]
-        return ["" if obstacle is None else obstacle.reason for obstacle in obstacles]
+        blockers = [monitor.health(monitor.masters[MASTER]).blocker for monitor in monitors]
+        return ["" if blocker is None else blocker.reason for blocker in blockers]
 
     def _replaced(self) -> bool:
         """Return whether all running sentinels name one running master."""

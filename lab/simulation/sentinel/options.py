@@ -15,7 +15,7 @@ FAULTS: Final = (
     "reunion",
     "ambush",
     "misled",
-    "stranger",
+    "rogue_client",
     "liar",
     "resolver",
     "handover",

@@ -13,7 +13,7 @@ from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
 from quorate.sentinel.protocol import resp
 from quorate.sentinel.protocol.info_parser import parse_number
-from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle, parse_health
+from quorate.sentinel.protocol.master_health import Blocker, MasterHealth, parse_health
 
 _DOWN: Final = frozenset(("s_down", "o_down", "disconnected"))
 _ASSESSED_MAX: Final = 200
@@ -162,13 +162,13 @@ class SentinelInspector:
 def _derived_health(
     master: MonitoredInstance, replicas: Sequence[MonitoredInstance], sentinels: Sequence[MonitoredInstance]
 ) -> MasterHealth:
-    obstacle, usable = None, 1 + sum(not one.down for one in sentinels)
+    blocker, usable = None, 1 + sum(not one.down for one in sentinels)
     if usable < master.number("quorum") or 2 * usable <= len(sentinels) + 1:
-        obstacle = Obstacle("no-quorum", "too few sentinels are up")
+        blocker = Blocker("no-quorum", "too few sentinels are up")
     elif all(one.down or not one.number("slave-priority") for one in replicas):
-        obstacle = Obstacle("no-replica", "no replica is up and has a priority above 0")
+        blocker = Blocker("no-replica", "no replica is up and has a priority above 0")
     down = tuple(one.address for one in (master, *replicas) if one.down)
-    return MasterHealth(master.name, False, obstacle, (), down)
+    return MasterHealth(master.name, False, blocker, (), down)
 
 
 def _error_of(reply: resp.ReplyError) -> type[InspectionError]:

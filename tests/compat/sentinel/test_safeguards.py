@@ -146,22 +146,24 @@ def test_returning_master_follows_an_empty_one_unless_the_data_is_protected(flee
 
 
 @pytest.mark.parametrize("protected", [False, True])
-def test_stranger_is_left_alone_only_if_the_data_is_protected(fleet: Fleet, tmp_path: Path, protected: bool) -> None:
+def test_foreign_server_is_left_alone_only_if_the_data_is_protected(
+    fleet: Fleet, tmp_path: Path, protected: bool
+) -> None:
     (master, replica), sentinel = fleet.servers, fleet.sentinels[0]
     sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes" if protected else "no")
-    stranger = DataServer(tmp_path / "stranger", master.kind)
-    fleet.servers.append(stranger)
-    stranger.start()
-    stranger.execute("SET", "foreign", 1)
+    foreign_server = DataServer(tmp_path / "foreign_server", master.kind)
+    fleet.servers.append(foreign_server)
+    foreign_server.start()
+    foreign_server.execute("SET", "foreign", 1)
     replica.kill()
-    stranger.execute("CONFIG", "SET", "port", replica.port)
-    stranger.port = replica.port
+    foreign_server.execute("CONFIG", "SET", "port", replica.port)
+    foreign_server.port = replica.port
     if protected:
         logged(fleet, "it has another configuration file")
         assert sentinel.replicas() == []
-        assert stranger.execute("GET", "foreign") == "1"
+        assert foreign_server.execute("GET", "foreign") == "1"
     else:
-        wait_until(lambda: stranger.follows(master.address), TIMEOUT_S, "the stranger follows")
+        wait_until(lambda: foreign_server.follows(master.address), TIMEOUT_S, "the foreign server follows")
 
 
 def restart_twice(fleet: Fleet, old: DataServer) -> None:

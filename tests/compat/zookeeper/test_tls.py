@@ -231,7 +231,7 @@ def send_word(port: int, context: ssl.SSLContext | None, word: bytes = b"ruok\n"
 
 
 def test_only_certificates_of_trusted_ca_are_accepted(secured: Secured, tmp_path: Path) -> None:
-    untrusted = Holder(trustme.CA(), tmp_path, "stranger")
+    untrusted = Holder(trustme.CA(), tmp_path, "untrusted")
     member = secured.ensemble.members[0]
 
     def failed_handshakes() -> int:

@@ -98,13 +98,13 @@ def test_malformed_requests_of_an_agent(pair: tuple[Agent, Agent]) -> None:
             post(server, protocol.HEARTBEAT, own)
             post(server, protocol.INVENTORY, own)
         other = f"other{number}"
-        stranger = own | {
+        unknown_agent = own | {
             "member": [other, other, "10.0.0.2", 1, False],
             "node": other,
             "items": [["a", "a", "", "", 0]],
         }
         path = random.choice((protocol.HEARTBEAT, protocol.INVENTORY, protocol.SYNC, protocol.LEAVE, protocol.TOKEN))
-        post(server, path, mutate_json(random, stranger))
+        post(server, path, mutate_json(random, unknown_agent))
         items = [
             [*item, json.dumps(mutate_json(random, json.loads(pack(record)))), "", False]
             for item, record in RECORDS.items()

@@ -94,7 +94,7 @@ def http_response(port: int, context: ssl.SSLContext | None) -> bytes:
 def test_client_without_trusted_certificate_is_rejected(secured: TlsCluster, tmp_path: Path) -> None:
     other = trustme.CA()
     untrusted = ssl.create_default_context(cafile=secured.folder / "ca.pem")
-    untrusted.load_cert_chain(*issue(other, tmp_path, "stranger"))
+    untrusted.load_cert_chain(*issue(other, tmp_path, "untrusted"))
     anonymous = ssl.create_default_context(cafile=secured.folder / "ca.pem")
     for context in (untrusted, anonymous, None):
         with Client(secured.cluster.addresses, timeout=1.0, tls=context) as client, pytest.raises(KvError):

@@ -57,7 +57,7 @@ def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Pat
         sentinel.config.write_text(original)
         sentinel.start()
         until_shown(lambda: check_quorum(sentinel), "NOFAILOVER", "SENTINEL RECOVER", "In-sync set: none")
-        until_shown(metrics, 'failover_possible{master="mymaster"} 0.0', 'failover_obstacle{cause="no-set",')
+        until_shown(metrics, 'failover_possible{master="mymaster"} 0.0', 'failover_blocker{cause="no-set",')
         until_shown(lambda: get(ui.url + PAGES["master"]).text, "No failover is possible", "SENTINEL RECOVER")
         until_shown(lambda: get(ui.url).text, "no failover")
         done = status(sentinel, "--json")
@@ -76,13 +76,13 @@ def test_server_that_is_left_alone_is_not_healthy(tmp_path: Path) -> None:
     with fleet, Ui("--sentinel", f"127.0.0.1:{sentinel.port}") as ui:
         sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes")
         fleet.ready()
-        stranger = DataServer(tmp_path / "stranger", master.kind)
-        fleet.servers.append(stranger)
-        stranger.start()
-        stranger.execute("SET", "foreign", 1)
+        foreign_server = DataServer(tmp_path / "foreign_server", master.kind)
+        fleet.servers.append(foreign_server)
+        foreign_server.start()
+        foreign_server.execute("SET", "foreign", 1)
         replica.kill()
-        stranger.execute("CONFIG", "SET", "port", replica.port)
-        stranger.port = replica.port
+        foreign_server.execute("CONFIG", "SET", "port", replica.port)
+        foreign_server.port = replica.port
         until_shown(lambda: get(ui.url).text, ">1 server detached, no failover<")
         until_shown(lambda: get(ui.url + PAGES["masters"]).text, ">replica detached<")
         until_shown(lambda: get(ui.url + PAGES["master"]).text, "Servers do not replicate this master")

@@ -38,7 +38,7 @@ from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.master_health import Obstacle
+from quorate.sentinel.protocol.master_health import Blocker
 
 _record = persistence.record
 _heard = HelloHandler.process
@@ -101,8 +101,8 @@ def _only_the_promoted(self: InfoHandler, replica: RedisReplica, now: int) -> No
         _claims(self, replica, now)
 
 
-def _no_sign(*arguments: Any) -> str:
-    return ""
+def _no_sign(*arguments: Any) -> None:
+    return None
 
 
 def _only_synced(self: Failover) -> list[RedisReplica]:
@@ -166,8 +166,8 @@ def _only_if_lost(self: Leader, member: SetMember, master: Session) -> bool:
     return self._servers.lost(member)
 
 
-def _a_leader_is_enough(self: Findings, agreement: Agreement, check: object) -> Obstacle | None:
-    return None if agreement.leader else Obstacle("no-leader", "the voters have no leader")
+def _a_leader_is_enough(self: Findings, agreement: Agreement, check: object) -> Blocker | None:
+    return None if agreement.leader else Blocker("no-leader", "the voters have no leader")
 
 
 def _promote_without_waiting(self: Failover) -> None:
@@ -291,7 +291,7 @@ BUGS: Final = Catalog(
         "hellos-of-others",
         "Hellos about another master are applied to this one.",
         Patch(HelloHandler, "process", _ignore_master_name),
-        options={"enabled": ["stranger"], "faults": 40, "again": False, "think": 400 * MILLISECOND},
+        options={"enabled": ["rogue_client"], "faults": 40, "again": False, "think": 400 * MILLISECOND},
     ),
     _bug(
         "nobody-waits",
@@ -321,12 +321,12 @@ BUGS: Final = Catalog(
     ),
     _bug(
         "unknown-history-stays",
-        "Without protect-data, an old master that has restarted twice is taken for a stranger, and stays writable.",
-        Patch(Master, "guards_strangers", property(_always)),
+        "Without protect-data, an old master that has restarted twice is taken for foreign, and stays writable.",
+        Patch(Master, "guards_foreign_servers", property(_always)),
         options=_ending(RESTARTS_TWICE),
     ),
     _bug(
-        "stranger-wiped",
+        "foreign-server-wiped",
         "Despite protect-data, another deployment's server at a known address is made a replica.",
         Patch(data_guard, "foreign_sign", _no_sign),
         options=_ending(ADDRESS_REUSED),
@@ -448,7 +448,7 @@ BUGS: Final = Catalog(
     _bug(
         "strict-green-without-set",
         "The health checks pass whenever the voters have a leader, even if they have lost the in-sync set.",
-        Patch(Findings, "obstacle", _a_leader_is_enough),
+        Patch(Findings, "blocker", _a_leader_is_enough),
         options=_strict(
             damage=STATE_LOST, duration=SECOND, down_after=3 * SECOND, think=SECOND, link_timeout=3 * SECOND
         ),

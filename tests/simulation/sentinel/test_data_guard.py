@@ -268,7 +268,7 @@ def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot:
     scenario.until_switched(FIRST)
     scenario.world.start(FIRST)
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
-    assert not events(scenario) & {"+stranger", "+data-conflict"}
+    assert not events(scenario) & {"+foreign-server", "+data-conflict"}
 
 
 @pytest.mark.slow
@@ -448,7 +448,7 @@ def test_failover_continues_without_the_data_once_protection_is_off(caplog: pyte
     assert "is promoted although it has not finished its first sync" in caplog.text
 
 
-# ---- Strangers
+# ---- Foreign servers
 
 
 def foreign_disk(master: tuple[str, int] | None = None, snapshot: bool = True) -> RedisDisk:
@@ -464,12 +464,12 @@ def listed(scenario: Scenario) -> int:
 
 
 @pytest.mark.parametrize("restarted", [0, 1])
-def test_stranger_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
+def test_foreign_server_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
     scenario = protected(2)
     disk = foreign_disk()
     restart(scenario, THIRD_SERVER, disk)
     scenario.run_for(11 * SECOND)
-    assert scenario.event_names(1).count("+stranger") == 1
+    assert scenario.event_names(1).count("+foreign-server") == 1
     assert not scenario.master(1).replicas[f"10.0.0.{THIRD_SERVER}:6379"].carries_hellos
     for sentinel in scenario.world.sentinels * restarted:
         restart(scenario, sentinel)
@@ -482,10 +482,10 @@ def test_stranger_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
 
 
 @pytest.mark.slow
-def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
+def test_foreign_server_that_the_operator_attaches_is_soon_promotable() -> None:
     scenario = protected(1)
     restart(scenario, SECOND_SERVER, foreign_disk())
-    scenario.until(lambda: "+stranger" in events(scenario))
+    scenario.until(lambda: "+foreign-server" in events(scenario))
     scenario.run_for(SECOND)
     send(scenario, SECOND_SERVER, "REPLICAOF", *scenario.world.address(FIRST))
     scenario.run_for(2 * SECOND)
@@ -496,17 +496,17 @@ def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("setting", "value"), [("strict", True), ("protect_data", False)])
-def test_strangers_are_forgotten_if_the_settings_change(setting: str, value: bool) -> None:
+def test_foreign_servers_are_forgotten_if_the_settings_change(setting: str, value: bool) -> None:
     scenario = protected(1)
     restart(scenario, SECOND_SERVER, foreign_disk())
     (replica,) = scenario.master(1).replicas.values()
-    scenario.until(lambda: bool(replica.stranger))
+    scenario.until(lambda: bool(replica.foreign))
     setattr(scenario.master(1).config, setting, value)
-    scenario.until(lambda: not replica.stranger, 2 * SECOND)
+    scenario.until(lambda: not replica.foreign, 2 * SECOND)
 
 
 @pytest.mark.slow
-def test_replica_of_a_stranger_is_a_stranger() -> None:
+def test_replica_of_a_foreign_server_is_foreign() -> None:
     scenario = protected(2)
     restart(scenario, SECOND_SERVER, foreign_disk())
     restart(scenario, THIRD_SERVER, foreign_disk(scenario.world.address(SECOND_SERVER), snapshot=False))
@@ -517,7 +517,7 @@ def test_replica_of_a_stranger_is_a_stranger() -> None:
 
 
 @pytest.mark.slow
-def test_simulation_ends_with_a_stranger() -> None:
+def test_simulation_ends_with_a_foreign_server() -> None:
     calm = {"strict": False, "keeps_data": True, "enabled": [], "duration": SECOND, "again": True, "damage": 0}
     assert not SIMULATION.run(1, {**calm, "default_ending": ADDRESS_REUSED}).failure
 

@@ -28,13 +28,13 @@ def assessments(scenario: Scenario) -> list[MasterHealth]:
 
 
 def until_all_say(scenario: Scenario, cause: str, text: str = "") -> None:
-    """Run until each sentinel reports an obstacle that contains ``text``, or none if ``cause`` is empty."""
+    """Run until each sentinel reports a blocker that contains ``text``, or none if ``cause`` is empty."""
     for _ in range(400):
-        obstacles = [one.obstacle or ("", "") for one in assessments(scenario)]
-        if all(found == cause and text in reason for found, reason in obstacles):
+        blockers = [one.blocker or ("", "") for one in assessments(scenario)]
+        if all(found == cause and text in reason for found, reason in blockers):
             return
         scenario.run_for(100 * MILLISECOND)
-    raise AssertionError(obstacles)
+    raise AssertionError(blockers)
 
 
 def master_line(scenario: Scenario, sid: int) -> str:
@@ -123,7 +123,7 @@ def too_few_sentinels_lose_the_master(scenario: Strict) -> None:
         (too_few_sentinels_lose_the_master, "delayed", "has not been replaced"),
     ],
 )
-def test_strict_obstacle_is_reported_by_every_sentinel(damage: Callable[[Strict], None], cause: str, text: str) -> None:
+def test_strict_blocker_is_reported_by_every_sentinel(damage: Callable[[Strict], None], cause: str, text: str) -> None:
     scenario = Strict(1, **LIGHT)
     until_all_say(scenario, "")
     damage(scenario)
@@ -137,7 +137,7 @@ def test_sentinel_that_does_not_monitor_the_master_is_no_part_of_the_quorum() ->
     scenario.world.send(removed, "SENTINEL", "REMOVE", MASTER)
     for sid in (leader, follower):
         monitor, master = scenario.monitor(sid), scenario.master(sid)
-        scenario.until(lambda: "does not monitor this master" in str(monitor.health(master).obstacle))  # noqa: B023
+        scenario.until(lambda: "does not monitor this master" in str(monitor.health(master).blocker))  # noqa: B023
 
 
 def test_default_mode_reports_dead_replicas_and_keeps_the_replies_of_redis() -> None:
@@ -145,7 +145,7 @@ def test_default_mode_reports_dead_replicas_and_keeps_the_replies_of_redis() -> 
     until_all_say(scenario, "")
     scenario.kill(FIRST + 1)
     scenario.run_for(2 * SECOND)
-    assert {(one.obstacle, one.down) for one in assessments(scenario)} == {(None, ("10.0.0.12:6379",))}
+    assert {(one.blocker, one.down) for one in assessments(scenario)} == {(None, ("10.0.0.12:6379",))}
     scenario.kill(FIRST + 2)
     until_all_say(scenario, "no-replica", "each replica is down")
     assert scenario.execute(1, "SENTINEL", "CKQUORUM", MASTER) == QUORUM_OK
@@ -179,18 +179,18 @@ def test_simulation_checks_the_report_after_each_damage(damage: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cause", ["ignores orders", "stranger"])
+@pytest.mark.parametrize("cause", ["ignores orders", "foreign server"])
 def test_default_mode_reports_a_server_that_responds_but_does_not_replicate(cause: str) -> None:
     scenario = Scenario(1, writers=0, down_after=3 * SECOND)
     world, sid = scenario.world, FIRST + 1
-    if cause == "stranger":
+    if cause == "foreign server":
         for sentinel in world.sentinels:
             scenario.execute(sentinel, "SENTINEL", "SET", MASTER, "protect-data", "yes")
         restart(scenario, sid, foreign_disk())
     else:
         send(scenario, sid, "REPLICAOF", "NO", "ONE")
         scenario.server(sid).denied = {b"SLAVEOF"}
-    scenario.run_for((5 if cause == "stranger" else 62) * SECOND)
+    scenario.run_for((5 if cause == "foreign server" else 62) * SECOND)
     (health,) = parse_health(scenario.execute(1, "SENTINEL", "HEALTH"))
     assert health.problems() == ["the server 10.0.0.12:6379 does not replicate the master"]
     send(scenario, sid, "REPLICAOF", *world.address(FIRST))

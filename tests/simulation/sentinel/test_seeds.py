@@ -26,7 +26,7 @@ PROBES = (
     "fault: isolated",
     "fault: liar",
     "fault: switchover",
-    "fault: stranger",
+    "fault: rogue_client",
     "lost what was acknowledged",
 )
 """The probes that the fixed seeds must hit to give meaningful coverage."""

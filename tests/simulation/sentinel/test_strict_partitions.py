@@ -132,7 +132,7 @@ class Deployment(Scenario):
             terms = 4  # The leadership passes from one follower to the other only through L.
         # Each sentinel has had its turn as the leader, or the last leader has had no reason to hand over.
         while honest[-2:] != [True, True] or self.now < min(replaced_at + SETTLING[terms], committed_at + TERM):
-            honest.append(self.write() or all(one.obstacle for one in assessments(self)))
+            honest.append(self.write() or all(one.blocker for one in assessments(self)))
             assert honest.count(False) <= BLIND_S * (failovers + 1), "no write is confirmed, and a health check passes"
             if strict.agreed.master != value.master:
                 failovers, replaced_at = failovers + 1, self.now
@@ -176,9 +176,9 @@ def test_minority_does_not_overrule_the_leader_however_low_the_quorum_is() -> No
     assert not deployment.check(Partition(["aM"]))
     deployment.run_for(3 * SECOND)
     sid = deployment.sids["a"]
-    obstacle = deployment.monitor(sid).health(deployment.master(sid)).obstacle
-    assert obstacle is not None, "the master is in ODOWN and is not replaced, but the health check passes"
-    assert obstacle.cause == "delayed"
+    blocker = deployment.monitor(sid).health(deployment.master(sid)).blocker
+    assert blocker is not None, "the master is in ODOWN and is not replaced, but the health check passes"
+    assert blocker.cause == "delayed"
 
 
 @pytest.mark.slow

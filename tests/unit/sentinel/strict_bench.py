@@ -91,8 +91,8 @@ class StrictBench(Bench):
         return "\n".join(text.partition("#")[2] for text in self.events["-strict-error"])
 
     @property
-    def obstacle(self) -> str:
-        return " ".join(self.monitor.health(self.master).obstacle or ())
+    def blocker(self) -> str:
+        return " ".join(self.monitor.health(self.master).blocker or ())
 
     def steps(self, server: Server | None = None) -> str:
         """Return the orders that a server has run. Those of all servers have the last part of their addresses."""

@@ -198,7 +198,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         masters,
         str(sum(int(replicas) for *_, replicas, _ in watched)),
         str(max((int(sentinels) for *_, sentinels in watched), default=1)),
-        "-" if not health else "impossible" if any(one.obstacle for one in health) else "possible",
+        "-" if not health else "impossible" if any(one.blocker for one in health) else "possible",
         "-" if not sets else (",".join(sets[0]) or "none") if len(sets) == 1 else str(sum(map(len, sets))),
     )
 

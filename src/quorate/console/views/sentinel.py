@@ -11,7 +11,7 @@ async def summary(sources: Sources) -> Summary:
     sentinel = require(sources.sentinel)
     found, assessed = await asyncio.gather(sentinel.masters(), sentinel.health())
     state = "healthy", "good"
-    down, blocked = sum(len(one.down) for one in assessed), sum(bool(one.obstacle) for one in assessed)
+    down, blocked = sum(len(one.down) for one in assessed), sum(bool(one.blocker) for one in assessed)
     detached = sum(len(one.detached) for one in assessed)
     texts = [f"{counted(count, 'server')} {word}" for count, word in ((down, "down"), (detached, "detached")) if count]
     texts += ["no failover"] * bool(blocked)

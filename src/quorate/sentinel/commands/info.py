@@ -148,7 +148,7 @@ def _sentinel(server: SentinelServer) -> Lines:
         status, more = "ok", ""
         if master.config.strict:
             health = monitor.health(master)
-            status, more = "nofailover" if health.obstacle else "ok", f",in_sync={';'.join(health.in_sync)}"
+            status, more = "nofailover" if health.blocker else "ok", f",in_sync={';'.join(health.in_sync)}"
         status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else status
         host = master.address.announced_host(server.config)
         lines[f"master{number}"] = (

@@ -6,7 +6,7 @@ These handlers check the syntax of the arguments, and the monitor checks their m
 import re
 
 from quorate.sentinel.commands import replies, sentinel_set
-from quorate.sentinel.monitor.health import NO_LEADER, NO_QUORUM, quorum_obstacle, usable_sentinels
+from quorate.sentinel.monitor.health import NO_LEADER, NO_QUORUM, quorum_blocker, usable_sentinels
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.monitor.monitor import NOT_STRICT
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
@@ -56,7 +56,7 @@ def master(client: Client, arguments: list[bytes]) -> CommandResult:
 
 def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
     found = named_master(client, arguments[0])
-    shown = [replica for replica in found.replicas.values() if replica.announced and not replica.stranger]
+    shown = [replica for replica in found.replicas.values() if replica.announced and not replica.foreign]
     return [_describe_instance(client, replica) for replica in shown]
 
 
@@ -93,17 +93,17 @@ def check_quorum(client: Client, arguments: list[bytes]) -> CommandResult:
     """Handle SENTINEL CKQUORUM. In the default mode, it checks only the number of sentinels, as in Redis."""
     found = named_master(client, arguments[0])
     usable = f"{usable_sentinels(found)} usable Sentinels."
-    if missing := quorum_obstacle(found):
+    if missing := quorum_blocker(found):
         return ReplyError(f"NOQUORUM {usable} {missing.reason}")
     text = f"OK {usable} Quorum and failover authorization can be reached"
     if not found.config.strict:
         return text
     state = client.server.monitor.health(found)
     in_sync = f"In-sync set: {' '.join(state.in_sync) or 'none'}"
-    if state.obstacle is None:
+    if state.blocker is None:
         return f"{text}. {in_sync}"
-    code = "NOQUORUM" if state.obstacle.cause in (NO_QUORUM, NO_LEADER) else "NOFAILOVER"
-    return ReplyError(f"{code} {usable} No failover is possible: {state.obstacle.reason}. {in_sync}")
+    code = "NOQUORUM" if state.blocker.cause in (NO_QUORUM, NO_LEADER) else "NOFAILOVER"
+    return ReplyError(f"{code} {usable} No failover is possible: {state.blocker.reason}. {in_sync}")
 
 
 def health(client: Client, arguments: list[bytes]) -> CommandResult:

@@ -9,7 +9,7 @@ from quorate.common.time_units import MINUTE, SECOND
 from quorate.sentinel.monitor.instances import S_DOWN, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.services import Services
-from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle
+from quorate.sentinel.protocol.master_health import Blocker, MasterHealth
 
 NO_QUORUM, NO_LEADER, NO_SET, NO_REPLICA = "no-quorum", "no-leader", "no-set", "no-replica"
 NO_REPLICATION = "no-replication"
@@ -23,25 +23,25 @@ DETACHED_MAX = 1 * MINUTE
 class StrictHealth(Protocol):
     """The part of the assessment that is specific to strict mode."""
 
-    def obstacle(self) -> Obstacle | None: ...
+    def blocker(self) -> Blocker | None: ...
 
     def in_sync_addresses(self) -> tuple[str, ...]: ...
 
 
 def assess(master: Master, services: Services, strict: StrictHealth | None) -> MasterHealth:
     """Return this sentinel's assessment. ``strict`` is None in the default mode."""
-    obstacle = quorum_obstacle(master) or (_default_obstacle(master, services) if strict is None else strict.obstacle())
+    blocker = quorum_blocker(master) or (_default_blocker(master, services) if strict is None else strict.blocker())
     servers = (master, *master.replicas.values())
     down = tuple([str(server.address) for server in servers if server.flags & S_DOWN or not server.link.usable])
     in_sync = () if strict is None else strict.in_sync_addresses()
     # In strict mode, the in-sync set shows which servers replicate.
     watched = master.replicas.values() if strict is None and not master.flags & S_DOWN else ()
     detached = tuple([str(one.address) for one in watched if _is_detached(one) and str(one.address) not in down])
-    return MasterHealth(master.name, strict is not None, obstacle, in_sync, down, detached)
+    return MasterHealth(master.name, strict is not None, blocker, in_sync, down, detached)
 
 
 def _is_detached(replica: RedisReplica) -> bool:
-    return bool(replica.stranger) or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
+    return bool(replica.foreign) or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
 
 
 def usable_sentinels(master: Master) -> int:
@@ -49,38 +49,38 @@ def usable_sentinels(master: Master) -> int:
     return 1 + sum([1 for sentinel in master.sentinels.values() if not sentinel.flags & S_DOWN])
 
 
-def quorum_obstacle(master: Master) -> Obstacle | None:
+def quorum_blocker(master: Master) -> Blocker | None:
     """Run the check of Redis Sentinel's CKQUORUM. The reason has its words."""
     usable, reasons = usable_sentinels(master), []
     if usable < master.config.quorum:
         reasons.append("Not enough available Sentinels to reach the specified quorum for this master")
     if 2 * usable <= len(master.sentinels) + 1:
         reasons.append("Not enough available Sentinels to reach the majority and authorize a failover")
-    return Obstacle(NO_QUORUM, ". ".join(reasons)) if reasons else None
+    return Blocker(NO_QUORUM, ". ".join(reasons)) if reasons else None
 
 
-def process_obstacle(services: Services, subject: str) -> Obstacle | None:
+def process_blocker(services: Services, subject: str) -> Blocker | None:
     """Return what keeps this process, which the reason calls ``subject``, from taking part in any failover."""
     if services.persistence.failed:
-        return Obstacle(STORAGE, f"{subject} cannot save its state; repair that, and run SENTINEL FLUSHCONFIG there")
+        return Blocker(STORAGE, f"{subject} cannot save its state; repair that, and run SENTINEL FLUSHCONFIG there")
     if services.tilt.active:
-        return Obstacle(TILT, f"{subject} was paused, and is in TILT mode")
+        return Blocker(TILT, f"{subject} was paused, and is in TILT mode")
     return None
 
 
-def overdue_obstacle(master: Master, now: int) -> Obstacle | None:
+def overdue_blocker(master: Master, now: int) -> Blocker | None:
     """Report a failover that is overdue for any other reason, as when only this sentinel cannot reach the master."""
     if master.flags & S_DOWN and now - master.s_down_at > DELAY_MAX:
-        return Obstacle(DELAYED, f"{master.address} is down, and has not been replaced")
+        return Blocker(DELAYED, f"{master.address} is down, and has not been replaced")
     return None
 
 
-def _default_obstacle(master: Master, services: Services) -> Obstacle | None:
+def _default_blocker(master: Master, services: Services) -> Blocker | None:
     now = services.env.now()
-    if obstacle := process_obstacle(services, "this sentinel"):
-        return obstacle
+    if blocker := process_blocker(services, "this sentinel"):
+        return blocker
     if not master.replicas:
-        return Obstacle(NO_REPLICA, "no replica is known")
+        return Blocker(NO_REPLICA, "no replica is known")
     if not candidates(master, services.parameters, now):
-        return Obstacle(NO_REPLICA, "each replica is down, lacks current data or has the priority 0")
-    return overdue_obstacle(master, now)
+        return Blocker(NO_REPLICA, "each replica is down, lacks current data or has the priority 0")
+    return overdue_blocker(master, now)

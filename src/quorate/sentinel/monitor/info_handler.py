@@ -92,7 +92,7 @@ class InfoHandler:
                     instance,
                     timings.LOADING_INFO_PERIOD if syncing else timings.INFO_PERIOD_FAST,
                 )
-            if instance.stranger:
+            if instance.foreign:
                 # If the operator attaches it, only an INFO from before the master's failure can show that.
                 self._heartbeat.request_info_in(instance, timings.INFO_PERIOD_FAST)
             elif instance.address == instance.master.former_address:
@@ -109,7 +109,7 @@ class InfoHandler:
             return
         if info.loading:
             self._heartbeat.request_info_in(instance, timings.LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
-        elif isinstance(instance, RedisReplica) and not instance.stranger:
+        elif isinstance(instance, RedisReplica) and not instance.foreign:
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
             elif info.role == SLAVE:

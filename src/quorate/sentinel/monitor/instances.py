@@ -102,7 +102,7 @@ class Instance:
 
     @property
     def carries_hellos(self) -> bool:
-        """False if the instance may be a stranger, whose sentinels must not mix with ours."""
+        """False if the instance may be a foreign server, whose sentinels must not mix with ours."""
         return True
 
     @property
@@ -178,7 +178,7 @@ class RedisReplica(Instance):
         """True if the master has listed the replica with a finished sync before this process saw it with the data."""
         self.source_replid = ""
         """The replication id with which the replica was last seen attached to the master."""
-        self.stranger = ""
+        self.foreign = ""
         """The run id of the server at this address if ``protect-data`` takes it for another deployment's."""
         self.restarted_empty = ""
         """The run id of the server if it restarted without data, and has not synchronized since."""
@@ -193,7 +193,7 @@ class RedisReplica(Instance):
 
     @property
     def carries_hellos(self) -> bool:
-        return not self.master.guards_strangers or (not self.stranger and self.link.connected_since(self.info_at))
+        return not self.master.guards_foreign_servers or (not self.foreign and self.link.connected_since(self.info_at))
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
@@ -298,7 +298,7 @@ class Master(Instance):
         return self.config
 
     @property
-    def guards_strangers(self) -> bool:
+    def guards_foreign_servers(self) -> bool:
         """True if servers that seem to belong to another deployment are left alone. Strict mode has its own rules."""
         return self.config.protect_data and not self.config.strict
 

@@ -142,7 +142,7 @@ def record(master: Master) -> None:
     config.replicas = [
         model.Address(address.host, address.port)
         for replica in master.replicas.values()
-        if not replica.stranger  # After a restart, nothing would show that it is one.
+        if not replica.foreign  # After a restart, nothing would show that it is foreign.
         for address in (master.address if switching and replica is master.promoted else replica.address,)
     ]
     config.sentinels = [

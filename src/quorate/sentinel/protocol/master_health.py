@@ -6,7 +6,7 @@ from typing import NamedTuple
 from quorate.sentinel.protocol.resp import Value
 
 
-class Obstacle(NamedTuple):
+class Blocker(NamedTuple):
     """The reason why no failover is possible."""
 
     cause: str
@@ -20,7 +20,7 @@ class MasterHealth(NamedTuple):
 
     name: str
     strict: bool
-    obstacle: Obstacle | None
+    blocker: Blocker | None
     """None if the master would be replaced if it failed now."""
     in_sync: tuple[str, ...]
     """The in-sync set of a strict master, with the master first."""
@@ -31,16 +31,16 @@ class MasterHealth(NamedTuple):
 
     def problems(self) -> list[str]:
         """Describe everything that is wrong."""
-        found = [f"no failover is possible: {self.obstacle.reason}"] if self.obstacle else []
+        found = [f"no failover is possible: {self.blocker.reason}"] if self.blocker else []
         found += [f"the server {server} is down" for server in self.down]
         return found + [f"the server {server} does not replicate the master" for server in self.detached]
 
     def reply(self) -> Value:
-        cause, reason = _bulks(self.obstacle or ("", ""))
+        cause, reason = _bulks(self.blocker or ("", ""))
         return {
             b"name": _bulks([self.name])[0],
             b"consistency": b"strict" if self.strict else b"default",
-            b"failover": b"impossible" if self.obstacle else b"possible",
+            b"failover": b"impossible" if self.blocker else b"possible",
             b"cause": cause,
             b"reason": reason,
             b"in-sync": _bulks(self.in_sync),
@@ -58,8 +58,8 @@ def parse_health(reply: Value) -> list[MasterHealth]:
             _text(fields.get(key)) for key in ("name", "consistency", "failover", "cause", "reason")
         ]
         servers = [tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down", "detached")]
-        obstacle = None if failover == "possible" else Obstacle(cause, reason)
-        found.append(MasterHealth(name, consistency == "strict", obstacle, *servers))
+        blocker = None if failover == "possible" else Blocker(cause, reason)
+        found.append(MasterHealth(name, consistency == "strict", blocker, *servers))
     return found
 
 

@@ -64,9 +64,9 @@ class Metrics:
         yield each("sentinels", "Sentinels known, this one included", (len(master.sentinels) + 1 for master in masters))
         yield each("sentinels_usable", "Sentinels that are not down, this one included", map(usable_sentinels, masters))
         health = list(map(self._server.monitor.health, masters))
-        yield each("failover_possible", "1 if a failover is possible now", (not one.obstacle for one in health))
-        causes = [({"master": one.name, "cause": one.obstacle.cause}, 1.0) for one in health if one.obstacle]
-        yield _family("master_failover_obstacle", "The reason why no failover is possible", "gauge", causes)
+        yield each("failover_possible", "1 if a failover is possible now", (not one.blocker for one in health))
+        causes = [({"master": one.name, "cause": one.blocker.cause}, 1.0) for one in health if one.blocker]
+        yield _family("master_failover_blocker", "The reason why no failover is possible", "gauge", causes)
         yield each("servers_down", "Servers that are down or disconnected", (len(one.down) for one in health))
         yield each("servers_detached", "Running servers that do not replicate", (len(one.detached) for one in health))
         members = [({"master": one.name, "address": at}, 1.0) for one in health for at in dict.fromkeys(one.in_sync)]

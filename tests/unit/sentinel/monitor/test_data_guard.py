@@ -246,10 +246,10 @@ def test_protect_data_does_not_point_the_only_copy_at_an_empty_master(
     assert bench.monitor.health(bench.master).detached == ()
 
 
-# ---- Strangers
+# ---- Foreign servers
 
 
-def test_stranger_is_reported_once_and_left_alone(caplog: pytest.LogCaptureFixture) -> None:
+def test_foreign_server_is_reported_once_and_left_alone(caplog: pytest.LogCaptureFixture) -> None:
     bench, server = guarded()
     bench.settings.failover_timeout_ms = 10
     bench.go(5)
@@ -257,7 +257,12 @@ def test_stranger_is_reported_once_and_left_alone(caplog: pytest.LogCaptureFixtu
     server.log.clear()
     server.publish([b"message", b"", b"10.9.9.8,1,%s,9,m,10.9.9.9,1,9" % (b"e" * 40)])
     bench.go(2100)
-    assert len(bench.events["+stranger"]) == caplog.text.count("it replicates 10.9.9.9:1") == len(caplog.messages) == 1
+    assert (
+        len(bench.events["+foreign-server"])
+        == caplog.text.count("it replicates 10.9.9.9:1")
+        == len(caplog.messages)
+        == 1
+    )
     assert (server.orders, server.commands("PUBLISH"), len(server.commands("INFO"))) == ([], [], 2)
     assert (bench.saved.replicas, bench.config.current_epoch) == ([], 0)
     assert not has_synced(bench.replica(server))
@@ -265,7 +270,7 @@ def test_stranger_is_reported_once_and_left_alone(caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.parametrize("end", ["", "attached", "emptied", "restarted", "setting"])
-def test_stranger_remains_one_although_the_sign_disappears(end: str) -> None:
+def test_server_remains_foreign_although_the_sign_disappears(end: str) -> None:
     bench, server = guarded()
     bench.reboot(server, master=FOREIGN, link_up=True)
     bench.go(60)
@@ -282,7 +287,7 @@ def test_stranger_remains_one_although_the_sign_disappears(end: str) -> None:
 
 
 @pytest.mark.parametrize("reason", ["same process", "related", "our replica", "unprotected", "no history", "strict"])
-def test_server_with_another_master_is_no_stranger(reason: str) -> None:
+def test_server_with_another_master_is_not_foreign(reason: str) -> None:
     bench = Bench(2, 0, protect_data=reason != "unprotected")
     bench.server.running = reason != "no history"
     server, ours = bench.start().replicas
@@ -291,14 +296,14 @@ def test_server_with_another_master_is_no_stranger(reason: str) -> None:
     if reason == "related":
         state["replid2"] = HISTORY
     (bench.report if reason == "same process" else bench.reboot)(server, **state)
-    assert not bench.events["+stranger"]
+    assert not bench.events["+foreign-server"]
 
 
-def test_replica_of_a_stranger_is_a_stranger() -> None:
+def test_replica_of_a_foreign_server_is_foreign() -> None:
     bench, first = guarded(2)
     bench.reboot(first, master=FOREIGN, link_up=True)
     bench.reboot(bench.replicas[1], master=first.address, link_up=True)
-    assert len(bench.events["+stranger"]) == 2
+    assert len(bench.events["+foreign-server"]) == 2
 
 
 def test_old_master_is_compared_with_its_report_from_before_the_switch() -> None:
@@ -306,7 +311,7 @@ def test_old_master_is_compared_with_its_report_from_before_the_switch() -> None
     bench.server.kill()
     bench.switch(server)
     bench.reboot(bench.server, extra={"config_file": "theirs.conf"})
-    assert len(bench.events["+stranger"]) == 1
+    assert len(bench.events["+foreign-server"]) == 1
 
 
 @pytest.mark.parametrize("protect_data", [False, True])

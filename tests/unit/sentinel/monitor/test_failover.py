@@ -420,12 +420,12 @@ def test_replica_is_reconfigured_only_after_an_info_on_its_current_connection() 
     assert replica.orders == [FIRST]
 
 
-def test_failover_neither_reconfigures_nor_waits_for_a_stranger() -> None:
+def test_failover_neither_reconfigures_nor_waits_for_a_foreign_server() -> None:
     bench = alone(protect_data=True).start()
-    stranger = bench.replicas[1]
-    bench.reboot(stranger, master=Address("10.9.9.9", 1), link_up=True)
+    foreign_server = bench.replicas[1]
+    bench.reboot(foreign_server, master=Address("10.9.9.9", 1), link_up=True)
     assert led(bench, "+promoted-slave").until(lambda: bench.events["+failover-end"]) <= 1
-    assert stranger.orders == []
+    assert foreign_server.orders == []
 
 
 def test_new_master_that_fails_during_the_reconfiguration_is_replaced() -> None:

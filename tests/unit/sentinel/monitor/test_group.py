@@ -83,7 +83,7 @@ def test_leader_without_a_majority_fails_its_proposal_and_gives_up_the_servers()
     outcome = propose(bench, 10)
     bench.until(lambda: outcome == [False], 400)
     assert (bench.agreement.leading, bench.agreement.leader) == (False, "")
-    assert bench.obstacle.startswith("no-leader the voters have no leader")
+    assert bench.blocker.startswith("no-leader the voters have no leader")
     group.stop(second)
     group.stop(third)
     group.go(5)
@@ -182,12 +182,12 @@ def test_leader_that_cannot_reach_the_master_lets_the_next_sentinel_try(has_set:
 def test_followers_repeat_the_finding_of_the_leader() -> None:
     group, leader, second, _ = led(Group(replicas=1))
     follower = group.benches[second]
-    assert follower.obstacle == "no-leader the new leader has not checked the servers yet"
+    assert follower.blocker == "no-leader the new leader has not checked the servers yet"
     group.go(530)
-    assert follower.obstacle == ""
+    assert follower.blocker == ""
     group.benches[leader].tilt()
     group.go(530)
-    assert follower.obstacle == "tilt the leader was paused, and is in TILT mode"
+    assert follower.blocker == "tilt the leader was paused, and is in TILT mode"
 
 
 @pytest.mark.parametrize(("quorum", "unable", "blocked"), [(2, 1, False), (3, 1, True), (1, 2, True)])
@@ -197,8 +197,8 @@ def test_leader_reports_when_too_few_voters_can_take_part(quorum: int, unable: i
     for number in others[:unable]:
         group.benches[number].tilt()
     group.go(530)
-    obstacle = group.benches[leader].obstacle
-    assert (obstacle.count("is in TILT mode"), bool(obstacle)) == (unable * blocked, blocked)
+    blocker = group.benches[leader].blocker
+    assert (blocker.count("is in TILT mode"), bool(blocker)) == (unable * blocked, blocked)
 
 
 @pytest.mark.parametrize(
@@ -382,7 +382,7 @@ def test_voter_that_has_left_is_removed_while_the_quorum_remains(
     group.go(520)
     assert (second not in group.voters(leader), bench.agreement.leading) == (removed, True)
     assert bench.agreement.peer_errors() == [f"sentinel 10.0.1.{second}:26379 {error}"]
-    assert ("does not monitor" in bench.obstacle) == (how == "removal" and quorum == 3)
+    assert ("does not monitor" in bench.blocker) == (how == "removal" and quorum == 3)
 
 
 @pytest.mark.parametrize("end", ["", "reset", "replacement"])

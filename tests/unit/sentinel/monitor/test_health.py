@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import Bench
 
 from quorate.errors import StorageError
-from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle
+from quorate.sentinel.protocol.master_health import Blocker, MasterHealth
 
 
 def health(bench: Bench) -> MasterHealth:
@@ -24,13 +24,13 @@ def test_failover_needs_the_quorum_and_the_majority(quorum: int, dead: int, miss
     for voter in bench.voters[:dead]:
         voter.kill()
     bench.until("+sdown")
-    cause, reason = health(bench).obstacle or ("", "")
+    cause, reason = health(bench).blocker or ("", "")
     assert cause == ("no-quorum" if missing else "")
     assert [word for word in ("quorum", "majority") if word in reason] == missing
 
 
 @pytest.mark.parametrize("cause", ["storage", "tilt", "no-replica"])
-def test_obstacle_has_its_cause(cause: str) -> None:
+def test_blocker_has_its_cause(cause: str) -> None:
     bench = Bench(1).start()
     if cause == "storage":
         bench.disk_error = StorageError("full")
@@ -38,14 +38,14 @@ def test_obstacle_has_its_cause(cause: str) -> None:
     elif cause == "tilt":
         bench.tilt()
     bench.report(bench.replicas[0], priority=0)
-    obstacle = health(bench).obstacle
-    assert obstacle is not None
-    assert obstacle.cause == cause
-    assert "is known" not in obstacle.reason
+    blocker = health(bench).blocker
+    assert blocker is not None
+    assert blocker.cause == cause
+    assert "is known" not in blocker.reason
 
 
 def test_master_without_replicas_cannot_be_replaced() -> None:
-    assert health(Bench(0).start()).obstacle == Obstacle("no-replica", "no replica is known")
+    assert health(Bench(0).start()).blocker == Blocker("no-replica", "no replica is known")
 
 
 def test_failover_is_overdue_five_seconds_after_sdown() -> None:
@@ -53,9 +53,9 @@ def test_failover_is_overdue_five_seconds_after_sdown() -> None:
     bench.voters[0].down = False
     bench.fail_master()
     bench.go(4990)
-    assert health(bench).obstacle is None
+    assert health(bench).blocker is None
     bench.go(20)
-    assert health(bench).obstacle == Obstacle("delayed", "10.0.0.1:6379 is down, and has not been replaced")
+    assert health(bench).blocker == Blocker("delayed", "10.0.0.1:6379 is down, and has not been replaced")
 
 
 def test_disconnected_and_silent_servers_are_down() -> None:

@@ -30,7 +30,7 @@ def test_leader_gives_the_set_a_password_once() -> None:
     bench.go(200)
     assert [bench.steps(one) for one in (bench.server, *bench.replicas)] == ["claim admit", *["claim attach"] * 2]
     assert all(can_log_in(replica, bench.server) for replica in bench.replicas)
-    assert (bench.view.epoch, bench.obstacle, bench.names) == (2, "", ["+monitor"])
+    assert (bench.view.epoch, bench.blocker, bench.names) == (2, "", ["+monitor"])
     assert bench.monitor.health(bench.master).in_sync == ("10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379")
 
 
@@ -405,7 +405,7 @@ def test_failover_does_not_use_a_server_that_the_leader_has_lost() -> None:
     bench.replicas[0].replies["SLAVEOF"] = DENIED
     bench.start().server.restart()
     bench.go(100)
-    assert "the master is lost, and no replica has all" in bench.obstacle
+    assert "the master is lost, and no replica has all" in bench.blocker
 
 
 def test_master_in_sdown_is_not_replaced_without_the_quorum() -> None:
@@ -457,7 +457,7 @@ def test_failover_that_cannot_succeed_fences_nothing_and_is_not_repeated_at_once
     bench.go(200)
     assert (bench.steps(), len(bench.events["+try-failover"])) == ("", 1)
     assert bench.problems.startswith("the master is not replaced: no replica has all acknowledged writes")
-    assert bench.obstacle == (
+    assert bench.blocker == (
         "no-replica the master is lost, and no replica has all acknowledged writes; SENTINEL RECOVER accepts the loss"
     )
 
@@ -486,8 +486,8 @@ def test_health_and_every_kind_of_failover_reject_the_same_replicas(state: State
     for replica in bench.replicas:
         replica.change(**state)
     bench.go(130)
-    assert bench.obstacle.startswith("no-replica")
-    assert f"10.0.0.2:6379 {reason}, and 10.0.0.3:6379 {reason}" in bench.obstacle
+    assert bench.blocker.startswith("no-replica")
+    assert f"10.0.0.2:6379 {reason}, and 10.0.0.3:6379 {reason}" in bench.blocker
     with pytest.raises(CommandError, match="NOGOODSLAVE"):
         bench.request_failover()
     replies = bench.recover(bench.replicas[0])
@@ -526,7 +526,7 @@ def test_replica_with_priority_0_that_restarts_as_a_master_is_not_chosen_until_t
     bench.server.running = False
     bench.start().until("+try-failover")
     bench.go(20)
-    assert "10.0.0.2:6379 has replica-priority 0" in bench.obstacle
+    assert "10.0.0.2:6379 has replica-priority 0" in bench.blocker
     stray.priority = 100
     bench.until("+switch-master", 100)
 
@@ -540,11 +540,11 @@ def test_replica_may_lag_but_must_receive_writes(barred: bool, cause: str) -> No
     for offset in range(200, 800, 100):
         bench.server.offset, ahead.offset, lagging.offset = offset, offset - 10, offset - 20
         bench.skip(300)
-        assert bench.obstacle == ""
+        assert bench.blocker == ""
     for _ in range(6):
         ahead.offset += barred
         bench.skip(300)
-    assert bench.obstacle.startswith(cause)
+    assert bench.blocker.startswith(cause)
 
 
 # ---- SENTINEL FAILOVER
@@ -722,7 +722,7 @@ def test_set_is_not_started_while_another_server_may_have_more(master: State, re
     bench.go(60)
     assert bench.problems.startswith(problem)
     assert (bench.view.master, "refuse" in bench.steps()) == (None, False)
-    assert bench.obstacle.startswith("no-set there is no in-sync set (10.0.0.")
+    assert bench.blocker.startswith("no-set there is no in-sync set (10.0.0.")
 
 
 @pytest.mark.parametrize(
@@ -849,7 +849,7 @@ def test_commit_that_does_not_end_is_reported_and_blocks_all_orders() -> None:
     bench.request_failover()
     bench.go(5)
     bench.skip(4900)
-    assert (bench.problems, bench.obstacle) == ("", "")
+    assert (bench.problems, bench.blocker) == ("", "")
     bench.skip(100)
     assert bench.problems == "the voters do not commit a change of the in-sync set; check their disks"
-    assert (bench.obstacle.split()[0], bench.steps()) == ("storage", "")
+    assert (bench.blocker.split()[0], bench.steps()) == ("storage", "")

@@ -27,7 +27,7 @@ def test_server_of_a_later_leader_or_another_group_gets_no_order(group: str, epo
     assert bench.steps() == ("claim:1 admit:1" if problem is None else "")
     assert problem in bench.problems if problem else not bench.problems
     assert len(bench.server.commands("ACL USERS")) == 1
-    assert bench.obstacle.startswith("unusable-master") == bool(problem)
+    assert bench.blocker.startswith("unusable-master") == bool(problem)
 
 
 @pytest.mark.parametrize("owner", ["master", "replica"])
@@ -100,7 +100,7 @@ def test_unfit_server_is_reported_and_tried_again_later(command: str, reply: Val
     assert bench.until(lambda: "admit" in bench.steps()) // 20 == (49 if problem else 4)
 
 
-def test_problem_is_reported_once_a_minute_and_explains_an_obstacle_while_it_lasts() -> None:
+def test_problem_is_reported_once_a_minute_and_explains_a_blocker_while_it_lasts() -> None:
     bench = StrictBench(1)
     bench.initial = bench.initial._replace(replicas=())
     bench.replicas[0].replies["PING"] = ReplyError("NOAUTH")
@@ -109,10 +109,10 @@ def test_problem_is_reported_once_a_minute_and_explains_an_obstacle_while_it_las
     for pause, count in ((50_000, 1), (10_100, 2)):
         (bench.start() if count == 1 else bench).skip(pause)
         assert bench.problems.splitlines() == [problem] * count
-    assert bench.obstacle.endswith(f"has no replica ({problem})")
+    assert bench.blocker.endswith(f"has no replica ({problem})")
     del bench.replicas[0].replies["PING"]
     bench.skip(3000)
-    assert bench.obstacle.endswith("has no replica")
+    assert bench.blocker.endswith("has no replica")
 
 
 def test_new_connection_is_claimed_again_before_any_order() -> None:

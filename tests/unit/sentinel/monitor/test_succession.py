@@ -89,7 +89,7 @@ def test_no_server_is_promoted_if_a_write_may_be_missing(
 ) -> None:
     bench = failing(first, {}, recorded, floor)
     assert bench.view == bench.initial._replace(epoch=2)
-    assert reason in bench.obstacle
+    assert reason in bench.blocker
     assert "promote" not in bench.steps()
 
 
@@ -111,4 +111,4 @@ def test_each_kind_of_server_gets_its_fence(state: State, recorded: State, steps
 def test_running_master_is_not_its_own_successor() -> None:
     bench = StrictBench(0)
     bench.initial = InSyncSet(1, member(bench.server), (), at(50))
-    assert bench.start().obstacle == "no-replica the in-sync set has no replica"
+    assert bench.start().blocker == "no-replica the in-sync set has no replica"

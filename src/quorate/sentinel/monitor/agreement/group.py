@@ -141,7 +141,9 @@ class Agreement:
         """Return the reason why there is no leader, or None if there is one."""
         if self.leader:
             return None
-        reason = "this sentinel cannot save its state" if self._save_failed else self._rules.obstacle(self.replica)
+        reason = (
+            "this sentinel cannot save its state" if self._save_failed else self._rules.why_leaderless(self.replica)
+        )
         return "; ".join([reason, *self.peer_errors()])
 
     def peer_errors(self) -> list[str]:

@@ -194,7 +194,7 @@ class VoterRules:
 
     # ---- Reports
 
-    def obstacle(self, replica: Replica | None) -> str:
+    def why_leaderless(self, replica: Replica | None) -> str:
         """Describe why the group has no leader."""
         name = self._master.name
         peers = [channel for channel in self._channels.values() if channel.open]

@@ -5,7 +5,7 @@ selects among the ways to recover, so a sentinel acts wherever Redis Sentinel do
 
 * A replica that has not finished its first sync is never promoted (``selection``).
 * A server with data is not pointed at a master that has lost that data.
-* A server that seems to belong to another deployment (``strangers``) is neither promoted nor reconfigured.
+* A server that seems to belong to another deployment (``foreign_servers``) is neither promoted nor reconfigured.
 
 All evidence comes from INFO and is kept in memory. A restart can change the run id and both replication ids, so unknown
 ids do not prove that a server has other data.
@@ -18,7 +18,7 @@ from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, Instance, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
-from quorate.sentinel.monitor.replicas.strangers import foreign_sign
+from quorate.sentinel.monitor.replicas.foreign_servers import foreign_sign
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 
@@ -31,7 +31,7 @@ HISTORIES_MAX = 64
 def has_synced(replica: RedisReplica) -> bool:
     """Return whether the server has a complete copy of the master's data, however old."""
     info = replica.report
-    if replica.stranger or info.loading:
+    if replica.foreign or info.loading:
         return False
     if info.link_up:
         return True
@@ -52,7 +52,7 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
 
     A replica that does not respond may have more.
     """
-    replicas = [replica for replica in master.replicas.values() if not replica.stranger]
+    replicas = [replica for replica in master.replicas.values() if not replica.foreign]
     if not replicas:
         return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
     others = [replica for replica in replicas if not _supersedes(master, replica)]
@@ -87,7 +87,7 @@ def _supersedes(master: Master, replica: RedisReplica) -> bool:
 def report_unsynced(master: Master) -> None:
     """Log the replicas that ``protect-data`` excludes from a failover, and how to continue."""
     for replica in master.replicas.values():
-        if replica.info_at and not replica.stranger and not replica.report.loading and not has_synced(replica):
+        if replica.info_at and not replica.foreign and not replica.report.loading and not has_synced(replica):
             log.warning(
                 "%s is not promoted: it has not finished its first sync with %s. Restore the master, or set "
                 "protect-data to no on every sentinel to continue without the data",
@@ -113,7 +113,7 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
 
 def spared(replica: RedisReplica, target: Instance) -> bool:
     """Return whether ``protect-data`` forbids pointing the server at ``target``."""
-    return replica.master.config.protect_data and (bool(replica.stranger) or would_lose_data(replica, target))
+    return replica.master.config.protect_data and (bool(replica.foreign) or would_lose_data(replica, target))
 
 
 def _related(info: ParsedInfo, master: Master) -> bool:
@@ -136,8 +136,8 @@ class DataGuard:
     def record(self, server: Instance) -> None:
         """Process the INFO that has just arrived from ``server``."""
         info = server.report
-        if isinstance(server, RedisReplica) and not server.master.guards_strangers:
-            self._mark(server, "")  # The settings may have changed.
+        if isinstance(server, RedisReplica) and not server.master.guards_foreign_servers:
+            self._mark(server, None)  # The settings may have changed.
         if server.master_config.strict or info.loading:
             return
         if isinstance(server, RedisReplica):
@@ -168,25 +168,25 @@ class DataGuard:
                 replica.has_lost_data = False
         if attached or same_process or related:
             replica.member_report, replica.joining = info, False
-            self._mark(replica, "")
+            self._mark(replica, None)
             return
         if (before is not NO_REPORT or replica.was_synced) and info.started_empty:
             replica.restarted_empty = info.runid
-        # A stranger remains one until it restarts or is emptied, even if the sign disappears.
-        if master.guards_strangers and master.histories and (replica.stranger != info.runid or not info.has_keys):
+        # A server remains foreign until it restarts or is emptied, even if the sign disappears.
+        if master.guards_foreign_servers and master.histories and (replica.foreign != info.runid or not info.has_keys):
             self._mark(replica, foreign_sign(info, before, partial(self._known, master)))
 
     def _known(self, master: Master, host: str, port: int) -> bool:
-        members = (master, *[replica for replica in master.replicas.values() if not replica.stranger])
+        members = (master, *[replica for replica in master.replicas.values() if not replica.foreign])
         return any(self._resolver.same(one.address, host, port) for one in members)
 
-    def _mark(self, replica: RedisReplica, sign: str) -> None:
-        """Record that the server is a stranger because of ``sign``, or that it is none if that is empty."""
-        if sign or replica.stranger:
-            replica.stranger = replica.report.runid if sign else ""
+    def _mark(self, replica: RedisReplica, sign: str | None) -> None:
+        """Record that the server is foreign because of ``sign``, or that it is not if that is None."""
+        if sign or replica.foreign:
+            replica.foreign = replica.report.runid if sign else ""
             self._persistence.changed(replica.master)
         if sign:
-            self._events.emit_for(WARNING, "+stranger", replica)
+            self._events.emit_for(WARNING, "+foreign-server", replica)
             log.warning(
                 "%s does not seem to be a server of %s: it has unrelated data, and %s. protect-data leaves it alone. "
                 "Run SENTINEL RESET to forget it, or REPLICAOF on it to discard its data",

@@ -7,7 +7,7 @@ A replica is excluded if:
 3. its last INFO is older than five ping-periods if the master is down, or three info-periods otherwise;
 4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN or, unlike in Redis,
    reported the replica role. Such a master enters SDOWN only after two more info-periods;
-5. it is loading, has not finished its first sync, or is a stranger (``data_guard``).
+5. it is loading, has not finished its first sync, or is a foreign server (``data_guard``).
 
 Redis Sentinel lacks rule 5, so that rule must not prevent a recovery. If the master is down and only rule 5 excludes
 the last replicas, one that only rule 4 excludes is selected, or else one without the data. This does not apply with

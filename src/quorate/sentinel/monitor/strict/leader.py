@@ -20,14 +20,14 @@ from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.backlog import Backlog
-from quorate.sentinel.monitor.strict.health import set_obstacle
+from quorate.sentinel.monitor.strict.health import set_blocker
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
 from quorate.sentinel.monitor.strict.reachability import is_down
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor, find_successor, upper_bound
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
-from quorate.sentinel.protocol.master_health import Obstacle
+from quorate.sentinel.protocol.master_health import Blocker
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
@@ -127,11 +127,11 @@ class Leader:
             self._timer.cancel()
         self._timer, self._timer_at = self._env.call_at(at, self._step), at
 
-    def obstacle(self) -> Obstacle | None:
+    def blocker(self) -> Blocker | None:
         """Return why the servers would allow no failover now, or None."""
-        found = set_obstacle(self._view, self._servers, self._successor())
+        found = set_blocker(self._view, self._servers, self._successor())
         if found is None and self._overruled_for() > DELAY_MAX:
-            return Obstacle(DELAYED, f"{self._view.master} is down for a quorum, and has not been replaced")
+            return Blocker(DELAYED, f"{self._view.master} is down for a quorum, and has not been replaced")
         return found
 
     def _step(self) -> None:

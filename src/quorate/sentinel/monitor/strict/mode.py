@@ -21,7 +21,7 @@ from quorate.sentinel.monitor.strict.leader import Leader
 from quorate.sentinel.monitor.strict.session import Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.master_health import Obstacle
+from quorate.sentinel.protocol.master_health import Blocker
 from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, command
 from quorate.sentinel.timings import LINK_TIMEOUT_MAX, RECOVERY_TIMEOUT
 
@@ -69,8 +69,8 @@ class StrictMode:
 
     # ---- StrictHealth
 
-    def obstacle(self) -> Obstacle | None:
-        return self._findings.obstacle(self._agreement, self._leader.obstacle if self._leader else None)
+    def blocker(self) -> Blocker | None:
+        return self._findings.blocker(self._agreement, self._leader.blocker if self._leader else None)
 
     def in_sync_addresses(self) -> tuple[str, ...]:
         return tuple(map(str, self.in_sync.members))
@@ -86,7 +86,7 @@ class StrictMode:
             for member in self.in_sync.members
             if self._resolver.same(server.address, member.host, member.port)
         ]
-        return self._findings.note(self._agreement, self._leader.obstacle if self._leader else None, down)
+        return self._findings.note(self._agreement, self._leader.blocker if self._leader else None, down)
 
     def value_changed(self) -> None:
         old, self.in_sync = self.in_sync, self._decode()

@@ -165,8 +165,8 @@ class Servers:
         session = self.of(member)
         return session is not None and not is_down(session.instance, self._env.now())
 
-    def objection(self, session: Session, view: InSyncSet) -> str:
-        """Return why a server must not become the master, whatever data it has, or an empty string.
+    def objection(self, session: Session, view: InSyncSet) -> str | None:
+        """Return why a server must not become the master, whatever data it has, or None.
 
         Every failover and the health checks use this one rule. It rejects each server that would be replaced at once.
         """
@@ -182,4 +182,4 @@ class Servers:
         # Such a server is better than no master. It stays the master until the quorum can reach a successor.
         if self.down_for_quorum(session.info.runid) and view.master and self.reachable(view.master):
             return f"{address} is down for a quorum of the sentinels"
-        return ""
+        return None

@@ -75,7 +75,7 @@ def find_successor(view: InSyncSet, servers: Servers, final: bool) -> Successor 
         session, floor, _ = min(usable, key=lambda one: (-one[2], -one[0].info.offset, *_preference(one[0], servers)))
         return Successor(session, None, floor)
     if complete := [*[one[1] for one in members], *[one[0] for one in others]]:
-        objections = ", and ".join(sorted({servers.objection(session, view) for session in complete}))
+        objections = ", and ".join(sorted({reason for one in complete if (reason := servers.objection(one, view))}))
         return NoSuccessor(f"no server with all acknowledged writes can be promoted: {objections}", WAIT_FOR_REPAIR)
     reason = "no replica has all acknowledged writes"
     loading = next((session for session in servers if session.claimed and session.loading), None)

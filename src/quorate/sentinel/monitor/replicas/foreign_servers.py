@@ -1,4 +1,4 @@
-"""The signs of a **stranger**: a server of another deployment that has taken over a known address.
+"""The signs of a **foreign server**: a server of another deployment that has taken over a known address.
 
 None of them is certain, because one of our own servers can show each after a restart. Only ``protect-data`` uses them.
 """
@@ -13,8 +13,8 @@ STRAY_WRITES_AFTER = 1 * MINUTE
 """The uptime up to which a server that started empty as a master counts as a restarted replica with stray writes."""
 
 
-def foreign_sign(info: ParsedInfo, before: ParsedInfo, known: Callable[[str, int], bool]) -> str:
-    """Return why a server with unrelated replication ids seems to be a stranger, or an empty string.
+def foreign_sign(info: ParsedInfo, before: ParsedInfo, known: Callable[[str, int], bool]) -> str | None:
+    """Return why a server with unrelated replication ids seems to be foreign, or None.
 
     Args:
         info: The server's INFO.
@@ -22,17 +22,17 @@ def foreign_sign(info: ParsedInfo, before: ParsedInfo, known: Callable[[str, int
         known: Tells whether a host and port belong to one of our servers.
     """
     if not info.has_keys:
-        return ""
+        return None
     if info.role == SLAVE:
         foreign = info.link_up and not known(info.master_host, info.master_port)
-        return f"it replicates {info.master_host}:{info.master_port}" if foreign else ""
+        return f"it replicates {info.master_host}:{info.master_port}" if foreign else None
     if info.replicas and not any(known(host, port) for host, port in info.replicas):
         return "it has its own replicas"
     if before is NO_REPORT:
-        return ""
+        return None
     if info.config_file != before.config_file:
         return "it has another configuration file"
     if info.from_snapshot and len(info.histories) > 1:
         return "it started from an unknown master's snapshot"
     # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
-    return "clients write to it" if info.started_empty and info.uptime_s > STRAY_WRITES_AFTER // SECOND else ""
+    return "clients write to it" if info.started_empty and info.uptime_s > STRAY_WRITES_AFTER // SECOND else None
