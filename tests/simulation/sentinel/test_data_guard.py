@@ -9,6 +9,7 @@ from lab.simulation.sentinel.options import ADDRESS_REUSED
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.run import SIMULATION
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.sentinel.monitor.instances import DataOrigin
 
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
 FOREIGN = {b"foreign": b"1"}
@@ -221,8 +222,8 @@ def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart(
     scenario.run_for(SECOND)
     replicas = [replica for sid in world.sentinels for replica in scenario.master(sid).replicas.values()]
     for replica in replicas:
-        replica.joining = True
-    scenario.until(lambda: not any(replica.joining for replica in replicas), 11 * SECOND)
+        replica.origin = DataOrigin.FIRST_SYNC
+    scenario.until(lambda: all(replica.origin is DataOrigin.REPLICATED for replica in replicas), 11 * SECOND)
     scenario.kill(FIRST)
     scenario.kill(SECOND_SERVER)
     world.redis_disks[SECOND_SERVER].position = None
@@ -500,7 +501,7 @@ def test_foreign_servers_are_forgotten_if_the_settings_change(setting: str, valu
     scenario = protected(1)
     restart(scenario, SECOND_SERVER, foreign_disk())
     (replica,) = scenario.master(1).replicas.values()
-    scenario.until(lambda: bool(replica.foreign))
+    scenario.until(lambda: replica.foreign)
     setattr(scenario.master(1).config, setting, value)
     scenario.until(lambda: not replica.foreign, 2 * SECOND)
 

@@ -9,6 +9,7 @@ from tests.support.matrices import sliced
 
 from lab.simulation.sentinel.client import RedisCall
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.sentinel.monitor.instances import Promotion
 from quorate.sentinel.protocol.resp import command
 
 STALL_MS = 5000
@@ -194,7 +195,7 @@ def test_repeated_request_does_not_return_to_an_old_master_with_the_best_priorit
 def test_pause_lasts_until_a_slow_promotion_is_done() -> None:
     scenario = Scenario(down_after=4 * SECOND, failover_timeout=60 * SECOND, replicas=1, think=100 * MILLISECOND)
     fail_over(scenario)
-    scenario.until(lambda: scenario.master(1).promotion_ordered)
+    scenario.until(lambda: scenario.master(1).promotion is Promotion.ORDERED)
     scenario.world.machines[FIRST + 1].pause(scenario.now + 7 * SECOND)
     scenario.until_switched(FIRST)
     assert "+failover-forced" not in scenario.event_names(1)
@@ -245,7 +246,7 @@ def test_working_master_is_not_replaced_by_a_returning_one_in_its_full_sync() ->
 def test_coordinated_failover_loses_nothing_if_the_pause_ends_before_the_promotion() -> None:
     scenario = patient()
     fail_over(scenario, "COORDINATED")
-    scenario.until(lambda: scenario.master(1).promotion_ordered)
+    scenario.until(lambda: scenario.master(1).promotion is Promotion.ORDERED)
     scenario.world.machines[FIRST + 1].pause(scenario.now + SECOND)
     send(scenario, FIRST, "CLIENT", "UNPAUSE")
     scenario.until_switched(FIRST)

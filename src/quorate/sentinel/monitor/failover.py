@@ -40,7 +40,9 @@ from quorate.sentinel.monitor.instances import (
     WAIT_PROMOTION,
     Instance,
     InstanceLink,
+    Promotion,
     RedisReplica,
+    SwitchoverMode,
 )
 from quorate.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, kept_running, report_unsynced, spared
 from quorate.sentinel.monitor.replicas.selection import candidates
@@ -192,7 +194,7 @@ class Failover:
     def _reselect(self) -> None:
         """Select a replica for a forced failover. The offsets have changed, and the first choice may have failed."""
         master, started_at = self._master, self._env.now()
-        first, failed = master.promoted, master.promotion_ordered
+        first, failed = master.promoted, master.promotion is Promotion.ORDERED
         if first is not None:
             first.flags &= ~PROMOTED
         master.promoted = None
@@ -225,7 +227,7 @@ class Failover:
         replica.flags |= PROMOTED
         replica.polls = 0
         self._master.promoted = replica
-        self._master.promotion_ordered = False
+        self._master.promotion = Promotion.PENDING
         self._state.enter(SEND_SLAVEOF_NOONE)
         self._events.emit_for(NOTICE, "+failover-state-send-slaveof-noone", replica)
         if self._switchover.possible():
@@ -260,7 +262,7 @@ class Failover:
                 master.name,
             )
         link.hold()
-        master.promotion_ordered = True
+        master.promotion = Promotion.ORDERED
         replicaof.follow(self._config, replica, None)
         self._heartbeat.request_info(replica)
         if master.failover_state != WAIT_PROMOTION:
@@ -302,7 +304,7 @@ class Failover:
             return
         self._events.emit_for(WARNING, "+failover-state-reconf-slaves", master)
         self._events.reconfigure_clients(master, "leader", master.address, replica.address)
-        if master.forced:
+        if master.switchover_mode is SwitchoverMode.FORCED:
             master.forced_at = self._env.now()  # ``info_handler`` demotes the old master when it responds.
         elif master.handover:
             self._switchover.release(replica)
@@ -418,7 +420,7 @@ class Failover:
             self.finish()
         else:
             announce_at = master.failover_state_changed_at + timings.ANNOUNCE_WITHIN
-            if not master.switched and now >= announce_at:
+            if master.promotion is not Promotion.ANNOUNCED and now >= announce_at:
                 self._announce()
             delay = POLL_MAX
             for replica in left:
@@ -428,7 +430,8 @@ class Failover:
                     self._heartbeat.request_info_in(replica, wait)
                     delay = min(delay, wait)
             when = now + delay
-            self._state.step_at(when if master.switched else min(when, announce_at), self.proceed)
+            announced = master.promotion is Promotion.ANNOUNCED
+            self._state.step_at(when if announced else min(when, announce_at), self.proceed)
 
     def _announce(self) -> None:
         """Switch to the new master before all replicas follow it."""
@@ -443,7 +446,7 @@ class Failover:
         master = self._master
         self._events.emit_for(WARNING, "+failover-end", master)
         self._state.enter(UPDATE_CONFIG)
-        if master.switched:
+        if master.promotion is Promotion.ANNOUNCED:
             self._state.clear()
             return
         promoted = master.promoted

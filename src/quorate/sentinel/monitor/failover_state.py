@@ -11,6 +11,8 @@ from quorate.sentinel.monitor.instances import (
     PROMOTED,
     RECONF,
     Master,
+    Promotion,
+    SwitchoverMode,
 )
 from quorate.sentinel.monitor.tilt import Tilt
 
@@ -58,8 +60,9 @@ class FailoverState:
         master = self.master
         self.enter(NO_FAILOVER)
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
-        master.requesting_votes = master.switched = master.coordinated = master.forced = False
-        master.promotion_ordered = False
+        master.requesting_votes = False
+        master.promotion = Promotion.PENDING
+        master.switchover_mode = SwitchoverMode.BEST_EFFORT
         master.handover = ""
         if master.promoted is not None:
             master.promoted.flags &= ~PROMOTED

@@ -41,7 +41,7 @@ def assess(master: Master, services: Services, strict: StrictHealth | None) -> M
 
 
 def _is_detached(replica: RedisReplica) -> bool:
-    return bool(replica.foreign) or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
+    return replica.foreign or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
 
 
 def usable_sentinels(master: Master) -> int:

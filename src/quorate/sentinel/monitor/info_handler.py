@@ -34,10 +34,11 @@ from quorate.sentinel.monitor.instances import (
     WAIT_PROMOTION,
     Instance,
     Master,
+    Promotion,
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST
-from quorate.sentinel.monitor.replicas.data_guard import DataGuard, has_synced
+from quorate.sentinel.monitor.replicas.data_guard import DataGuard, has_synced, record_discovery, record_finished_sync
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
@@ -134,8 +135,8 @@ class InfoHandler:
             replica, synced = topology.find_replica(master, host, port), (host, port) in info.synced
             if replica is None:
                 self._resolver.find(host, port, partial(self._add_replica, master, synced))
-            elif replica.joining and synced:
-                replica.joining, replica.was_synced = False, True
+            elif synced:
+                record_finished_sync(replica)
 
     def _add_replica(self, master: Master, synced: bool, address: Endpoint | None) -> None:
         if (
@@ -147,7 +148,7 @@ class InfoHandler:
             return
         replica = self._topology.add_replica(master, address)
         if replica is not None:
-            replica.joining, replica.was_synced = not synced, synced
+            record_discovery(replica, synced)
             self._events.emit_for(NOTICE, "+slave", replica)
             self._persistence.changed(master)
 
@@ -160,7 +161,7 @@ class InfoHandler:
             if (
                 master.flags & FAILOVER_IN_PROGRESS
                 and master.failover_state == WAIT_PROMOTION
-                and master.promotion_ordered
+                and master.promotion is Promotion.ORDERED
             ):
                 self._machines[master].replica_promoted(replica)
             return

@@ -5,6 +5,8 @@ nanoseconds of ``Environment.now()``, and names that end in ``_ms`` are duration
 unknown. ``commands.replies`` formats the fields for SENTINEL MASTERS, REPLICAS and SENTINELS.
 """
 
+from enum import Enum, auto
+
 from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import MasterConfig
 from quorate.sentinel.monitor.links import Link
@@ -53,6 +55,41 @@ FAILOVER_STATES = (
 """The failover states in their order."""
 
 NO_REPORT = ParsedInfo("")
+
+
+class DataOrigin(Enum):
+    """The origin of a replica's data, as far as this sentinel has seen it. ``data_guard`` has the transitions."""
+
+    UNKNOWN = auto()
+    """The record comes from the configuration file or from a switch, and no INFO has shown the origin yet."""
+    FIRST_SYNC = auto()
+    """The master listed the replica before its first sync ended. Any keys that it has are its own."""
+    REPLICATED = auto()
+    """A server at this address has had the master's data. After a restart, its keys come from its files."""
+    RESTARTED_EMPTY = auto()
+    """The server has restarted without that data, and has not synchronized since. Any keys are stray writes."""
+
+
+class Promotion(Enum):
+    """The progress of the selected replica. It advances in this order, and starts again with each selection."""
+
+    PENDING = auto()
+    """No order was sent. A switchover stays here during the handover, although its state is ``wait_promotion``."""
+    ORDERED = auto()
+    """SLAVEOF NO ONE was sent."""
+    ANNOUNCED = auto()
+    """The master has the new address, and only replicas remain to be reconfigured (``reconf_slaves``)."""
+
+
+class SwitchoverMode(Enum):
+    """The part of the old master in SENTINEL FAILOVER. The only transition is from ``BEST_EFFORT`` to ``FORCED``."""
+
+    BEST_EFFORT = auto()
+    """The old master hands over if it can."""
+    FORCED = auto()
+    """The handover has failed, and the failover continues without the old master."""
+    COORDINATED = auto()
+    """The old master must hand over: the failover loses no write, or is aborted."""
 
 
 class Instance:
@@ -172,16 +209,13 @@ class RedisReplica(Instance):
         """The number of extra INFO requests since the last REPLICAOF."""
         self.has_followed = False
         """True if the server has reported the replica role since the last switch."""
-        self.joining = False
-        """True if this process discovered the replica before its sync ended, and has not seen it with the data."""
-        self.was_synced = False
-        """True if the master has listed the replica with a finished sync before this process saw it with the data."""
+        self.origin = DataOrigin.UNKNOWN
+        self.examined_runid = ""
+        """The run id of the process that ``origin`` and ``foreign`` were last updated for."""
         self.source_replid = ""
         """The replication id with which the replica was last seen attached to the master."""
-        self.foreign = ""
-        """The run id of the server at this address if ``protect-data`` takes it for another deployment's."""
-        self.restarted_empty = ""
-        """The run id of the server if it restarted without data, and has not synchronized since."""
+        self.foreign = False
+        """True if ``protect-data`` takes the server for another deployment's. ``origin`` is kept for our own server."""
         self.has_lost_data = False
         """True if the master has lost its data, and this server has not synchronized since. It may still have it."""
         self.has_conflict = False
@@ -272,20 +306,14 @@ class Master(Instance):
         """The number of consecutive lost elections. Sentinels that are short of CPU need longer slots."""
         self.promoted: RedisReplica | None = None
         """The selected replica while a failover is in progress."""
-        self.switched = False
-        """True in ``reconf_slaves`` once the new address is announced, and only replicas remain to be reconfigured."""
-        self.promotion_ordered = False
-        """True once SLAVEOF NO ONE was sent to the selected replica. A switchover sends it after the handover."""
+        self.promotion = Promotion.PENDING
         self.handover = ""
         """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
         self.histories: tuple[str, ...] = ()
         """The latest replication ids that this master and its predecessors have had."""
-        self.coordinated = False
-        """True if the failover in progress is COORDINATED: it loses no write, or is aborted."""
-        self.forced = False
-        """True once the SENTINEL FAILOVER in progress continues without the old master."""
+        self.switchover_mode = SwitchoverMode.BEST_EFFORT
         self.forced_at = 0
-        """The time at which this sentinel last promoted a replica in that way."""
+        """The time at which this sentinel last promoted a replica in a forced failover."""
         self.switched_at = 0
         """The time at which this process last saw the master's address change."""
         self.former_address: Endpoint | None = None

@@ -24,7 +24,9 @@ from quorate.sentinel.monitor.instances import (
     RECONF_SLAVES,
     S_DOWN,
     Master,
+    Promotion,
     RedisReplica,
+    SwitchoverMode,
 )
 from quorate.sentinel.monitor.objective_down import OdownDetector
 from quorate.sentinel.monitor.replicas.selection import candidates
@@ -107,7 +109,7 @@ class MasterStateMachine:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")
         if coordinated and master.flags & S_DOWN:
             raise CommandError("NOGOODPRIMARY The master is down and cannot take part in a coordinated failover")
-        master.coordinated = coordinated
+        master.switchover_mode = SwitchoverMode.COORDINATED if coordinated else SwitchoverMode.BEST_EFFORT
         self._election.force()
 
     def is_master_down(self, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
@@ -136,7 +138,7 @@ class MasterStateMachine:
     # ---- Transitions after detection (OdownListener)
 
     def objectively_down(self) -> None:
-        if self._master.switched:
+        if self._master.promotion is Promotion.ANNOUNCED:
             self._failover.finish()  # The new master failed before all replicas followed it.
         if self.strict is not None:
             self.strict.wake()

@@ -37,6 +37,7 @@ from quorate.sentinel.monitor.instances import (
     Instance,
     InstanceLink,
     RedisReplica,
+    SwitchoverMode,
 )
 from quorate.sentinel.monitor.links import LOST, Reply
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
@@ -88,10 +89,15 @@ class Switchover:
         self._reselect = reselect
         self._abort = abort
 
+    @property
+    def _coordinated(self) -> bool:
+        return self._master.switchover_mode is SwitchoverMode.COORDINATED
+
     def possible(self) -> bool:
         """Return whether the failover was requested by SENTINEL FAILOVER and the old master can take part."""
         master = self._master
-        return bool(master.flags & FORCE_FAILOVER) and not master.forced and not master.flags & S_DOWN
+        forced = master.switchover_mode is SwitchoverMode.FORCED
+        return bool(master.flags & FORCE_FAILOVER) and not forced and not master.flags & S_DOWN
 
     def attached(self, replica: RedisReplica) -> bool:
         """Return whether the server is configured as a replica of the master. Any other server has other data."""
@@ -107,7 +113,7 @@ class Switchover:
         found = [replica for replica in found if not self._just_replaced(replica)] or found
         attached = [replica for replica in found if self.attached(replica)]
         connected = [replica for replica in attached if replica.master_link_up]
-        if not connected and not master.coordinated:
+        if not connected and not self._coordinated:
             working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
@@ -156,7 +162,7 @@ class Switchover:
 
     def _pause_limit_ms(self) -> int:
         master = self._master
-        pause_ms = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT // MILLISECOND)
+        pause_ms = max(master.down_after_ms // 2, 0 if self._coordinated else REPLY_TIMEOUT // MILLISECOND)
         return min(PAUSE_MAX // MILLISECOND, pause_ms, master.config.failover_timeout_ms)
 
     def _deadline(self) -> int:
@@ -218,7 +224,7 @@ class Switchover:
             self._command(on_abort, *replicaof.ABORT_FAILOVER)
         elif master.report.loading:
             self.give_up("it is loading its data")
-        elif master.role_reported == SLAVE and not master.coordinated:
+        elif master.role_reported == SLAVE and not self._coordinated:
             self.give_up("it is a replica")
         else:
             self._pause()
@@ -268,13 +274,13 @@ class Switchover:
         # A restarted master counts from zero, under another replication id.
         comparable = replica.replid == master.replid
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
-        drained = not replica.master_link_up and drops_replicas(master.version) and not master.coordinated
+        drained = not replica.master_link_up and drops_replicas(master.version) and not self._coordinated
         if demoted and master.role_reported != SLAVE:
             self.give_up("it did not become a replica")
         elif fresh and demoted and (replica.offset >= master.offset or drained):
             self._promote()
         elif fresh and not demoted and replica.offset >= master.offset:
-            if master.coordinated:
+            if self._coordinated:
                 self._demote(FENCED)
             else:
                 self._confirm(master.replid, master.offset)
@@ -296,11 +302,11 @@ class Switchover:
     def give_up(self, reason: str) -> None:
         """End the handover. Force the failover if that is allowed and has not been tried, and abort it otherwise."""
         master = self._master
-        if master.coordinated or master.forced:
+        if master.switchover_mode is not SwitchoverMode.BEST_EFFORT:
             log.warning("%s stays the master of %s: %s", master.address, master.name, reason)
             self._abort("-failover-abort-slave-timeout")
             return
-        master.forced = True
+        master.switchover_mode = SwitchoverMode.FORCED
         log.warning(
             "%s cannot hand %s over: %s; forcing the failover, which loses the writes that the new master lacks",
             master.address,

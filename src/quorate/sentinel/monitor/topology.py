@@ -17,9 +17,11 @@ from quorate.sentinel.monitor.instances import (
     PROMOTED,
     RECONF,
     RECONF_DONE,
+    DataOrigin,
     Instance,
     InstanceLink,
     Master,
+    Promotion,
     RedisReplica,
     Sentinel,
 )
@@ -227,7 +229,7 @@ class Topology:
         master.switched_at = now
         master.promoted = None
         if not finished:
-            master.switched = True
+            master.promotion = Promotion.ANNOUNCED
         self._reset_address_state(master)
         master.replicas = {replica.name: replica for replica in others}
         for replica in others:
@@ -240,7 +242,8 @@ class Topology:
         old_master = self._attach_replica(master, old_address, old_link)
         old_master.flags = 0 if finished else RECONF_DONE
         old_master.has_master_data = False
-        old_master.member_report = old_report
+        if old_report is not NO_REPORT:
+            old_master.member_report, old_master.origin = old_report, DataOrigin.REPLICATED
         for replica in master.replicas.values():
             self._events.emit_for(NOTICE, "+slave", replica)
         self._persistence.changed(master)

@@ -5,6 +5,7 @@ from tests.unit.sentinel.monitor_bench import DENIED, Bench, Server, change
 
 from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.model import Address
+from quorate.sentinel.monitor.instances import Promotion, SwitchoverMode
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
 from quorate.sentinel.protocol.resp import CommandError
@@ -485,7 +486,8 @@ def test_handover_points_the_old_master_at_the_new_one_and_leaves_no_state() -> 
     master = bench.master
     assert (bench.server.orders[-1], bench.flags(bench.replicas[0])) == (FIRST, set())
     assert (len(bench.events["+failover-state-wait-promotion"]), bench.flags(bench.server)) == (1, set())
-    assert not any((master.coordinated, master.handover, master.promotion_ordered, master.requesting_votes))
+    assert (master.switchover_mode, master.promotion) == (SwitchoverMode.BEST_EFFORT, Promotion.PENDING)
+    assert not any((master.handover, master.requesting_votes))
 
 
 def test_reset_during_a_handover_restores_the_old_master() -> None:

@@ -9,13 +9,28 @@ selects among the ways to recover, so a sentinel acts wherever Redis Sentinel do
 
 All evidence comes from INFO and is kept in memory. A restart can change the run id and both replication ids, so unknown
 ids do not prove that a server has other data.
+
+The ``DataOrigin`` of a replica changes as follows. An INFO shows *our server* if that server is attached to the master,
+shares a replication id with it, or is a process that did one of these before.
+
+=================== =================================================== ===================
+from                evidence                                            to
+=================== =================================================== ===================
+(a new record)      the master lists it with an unfinished sync         ``FIRST_SYNC``
+(a new record),     the master lists it with a finished sync            ``REPLICATED``
+``FIRST_SYNC``
+``UNKNOWN``,        its INFO shows our server                           ``REPLICATED``
+``FIRST_SYNC``
+``REPLICATED``      its INFO shows another process, which started empty ``RESTARTED_EMPTY``
+``RESTARTED_EMPTY`` it is attached, or has restarted with data          ``REPLICATED``
+=================== =================================================== ===================
 """
 
 from functools import partial
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
-from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, DataOrigin, Instance, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.replicas.foreign_servers import foreign_sign
@@ -37,7 +52,7 @@ def has_synced(replica: RedisReplica) -> bool:
         return True
     replicated = _related(info, replica.master) or info.link_was_up
     if info.has_keys:
-        return replicated or not (replica.joining or replica.restarted_empty)
+        return replicated or replica.origin not in (DataOrigin.FIRST_SYNC, DataOrigin.RESTARTED_EMPTY)
     return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
 
 
@@ -58,7 +73,7 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
     others = [replica for replica in replicas if not _supersedes(master, replica)]
     if any(replica.flags & S_DOWN for replica in replicas) or any(map(has_synced, others)):
         return False
-    if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in others):
+    if master.report.started_empty and any(map(_has_old_keys, others)):
         return False  # The origin of those keys is unknown, but they may be the only copy.
     servers = [master, *replicas]
     addresses = [FENCE_ADDRESS, *[server.address for server in servers]]
@@ -99,7 +114,7 @@ def report_unsynced(master: Master) -> None:
 def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
     """Return whether following ``target`` would replace the server's data by that of a master that has lost it."""
     info = replica.report
-    if not info.has_keys or replica.restarted_empty or not set(info.histories).isdisjoint(target.report.histories):
+    if not _has_old_keys(replica) or not set(info.histories).isdisjoint(target.report.histories):
         return False
     recovered = isinstance(target, RedisReplica) and target.has_lost_data
     if replica.has_lost_data and not recovered:
@@ -113,7 +128,34 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
 
 def spared(replica: RedisReplica, target: Instance) -> bool:
     """Return whether ``protect-data`` forbids pointing the server at ``target``."""
-    return replica.master.config.protect_data and (bool(replica.foreign) or would_lose_data(replica, target))
+    return replica.master.config.protect_data and (replica.foreign or would_lose_data(replica, target))
+
+
+def record_discovery(replica: RedisReplica, synced: bool) -> None:
+    """Set the origin of a new record. ``synced`` is True if the master lists the replica with a finished sync."""
+    replica.origin = DataOrigin.REPLICATED if synced else DataOrigin.FIRST_SYNC
+
+
+def record_finished_sync(replica: RedisReplica) -> None:
+    """Update the origin of a known replica that the master lists with a finished sync."""
+    if replica.origin is DataOrigin.FIRST_SYNC:
+        replica.origin = DataOrigin.REPLICATED
+
+
+def _next_origin(origin: DataOrigin, info: ParsedInfo, *, restarted: bool, attached: bool, ours: bool) -> DataOrigin:
+    """Return the origin after the server's own INFO."""
+    if origin is DataOrigin.RESTARTED_EMPTY and not restarted and not attached:
+        return origin
+    if ours:
+        return DataOrigin.REPLICATED
+    if origin in (DataOrigin.UNKNOWN, DataOrigin.FIRST_SYNC):
+        return origin
+    return DataOrigin.RESTARTED_EMPTY if info.started_empty else DataOrigin.REPLICATED
+
+
+def _has_old_keys(replica: RedisReplica) -> bool:
+    """Return whether the server has keys that may be more than stray writes after an empty start."""
+    return replica.report.has_keys and replica.origin is not DataOrigin.RESTARTED_EMPTY
 
 
 def _related(info: ParsedInfo, master: Master) -> bool:
@@ -154,26 +196,29 @@ class DataGuard:
 
     def _record_replica(self, replica: RedisReplica, info: ParsedInfo) -> None:
         master, before = replica.master, replica.member_report
-        same_process = info.runid == before.runid
+        restarted = info.runid != replica.examined_runid
+        replica.examined_runid = info.runid
         attached = info.link_up and self._resolver.same(master.address, info.master_host, info.master_port)
         related = _related(info, master)
+        ours = attached or related or info.runid == before.runid
+        replica.origin = _next_origin(replica.origin, info, restarted=restarted, attached=attached, ours=ours)
         # Only the master's own INFO may introduce the history of a new process, which may have started empty.
         if related or (attached and master.link.connected_since(master.info_at)):
             master.histories = _extended(master.histories, info)
-        if attached or replica.restarted_empty != info.runid:
-            replica.restarted_empty = ""
         if attached:
             replica.has_conflict, replica.source_replid = False, info.replid
             if info.replid == master.replid:
                 replica.has_lost_data = False
-        if attached or same_process or related:
-            replica.member_report, replica.joining = info, False
+        if ours:
+            replica.member_report = info
             self._mark(replica, None)
             return
-        if (before is not NO_REPORT or replica.was_synced) and info.started_empty:
-            replica.restarted_empty = info.runid
         # A server remains foreign until it restarts or is emptied, even if the sign disappears.
-        if master.guards_foreign_servers and master.histories and (replica.foreign != info.runid or not info.has_keys):
+        if (
+            master.guards_foreign_servers
+            and master.histories
+            and (not replica.foreign or restarted or not info.has_keys)
+        ):
             self._mark(replica, foreign_sign(info, before, partial(self._known, master)))
 
     def _known(self, master: Master, host: str, port: int) -> bool:
@@ -183,7 +228,7 @@ class DataGuard:
     def _mark(self, replica: RedisReplica, sign: str | None) -> None:
         """Record that the server is foreign because of ``sign``, or that it is not if that is None."""
         if sign or replica.foreign:
-            replica.foreign = replica.report.runid if sign else ""
+            replica.foreign = sign is not None
             self._persistence.changed(replica.master)
         if sign:
             self._events.emit_for(WARNING, "+foreign-server", replica)
