@@ -32,7 +32,10 @@ from quorate.sentinel.protocol.resp import Value
 from quorate.sentinel.timings import INFO_PERIOD_FAST, PING_PERIOD_MIN, RECONNECT_DELAY_MIN
 
 TIMER_LAG_MAX = 10 * MILLISECOND
-"""The lag beyond which a timer may have been delayed together with the replies that it checks for."""
+"""The lag beyond which a timer may have been delayed together with the replies that it checks for.
+
+It only avoids a false SDOWN, which the failover rules must tolerate anyway.
+"""
 BATCH_LINKS = 16
 """This many links send their periodic commands at the same instants, which saves wakeups."""
 BATCH_SPACING = 7 * MILLISECOND
