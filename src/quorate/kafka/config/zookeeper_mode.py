@@ -69,6 +69,8 @@ def kraft_variables(config: ServerConfig, other_id: int, other_host: str) -> dic
         "KAFKA_LISTENERS": ",".join([*bound, f"{_LISTENER}://:{_SUGGESTED_PORT}"]),
         "KAFKA_ADVERTISED_LISTENERS": ",".join(endpoints(config)),
         "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": ",".join(map(":".join, protocols.items())),
+        # The other mechanisms need the metadata, which the controllers do not have before they have a quorum.
+        **({"KAFKA_SASL_MECHANISM_CONTROLLER_PROTOCOL": "PLAIN"} if protocols[_LISTENER].startswith("SASL") else {}),
     }
 
 

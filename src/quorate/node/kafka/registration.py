@@ -177,7 +177,8 @@ class Registration:
         return self._error(
             f"this ZooKeeper already has broker {owner.id} at {owner.listeners}, and ZooKeeper-mode settings allow only"
             f" one broker. {advice}. A cluster of several brokers needs KRaft mode and empty log directories. Replace"
-            " this broker's variables for ZooKeeper, its id and its listeners by the following. Do the same for each"
+            " this broker's variables for ZooKeeper, its id and its listeners by the following. If the inter-broker"
+            " listener has security settings of its own, repeat them for the controller listener. Do the same for each"
             " other broker, with its own id and listeners, and list all of them as voters:"
             + "".join(f" {name}={value}" for name, value in variables.items())
         )

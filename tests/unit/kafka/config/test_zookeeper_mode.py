@@ -62,7 +62,7 @@ def test_old_hosts_and_ports_become_listeners(
     assert config.warnings == []
 
 
-def test_suggested_controller_listener_has_the_protocol_of_the_inter_broker_listener() -> None:
+def test_suggested_controller_listener_has_the_security_of_the_inter_broker_listener() -> None:
     environ = {
         **CONNECT,
         "KAFKA_LISTENERS": "OUT://:1,IN://10.0.0.1:2",
@@ -75,6 +75,12 @@ def test_suggested_controller_listener_has_the_protocol_of_the_inter_broker_list
     suggested = zookeeper_mode.kraft_variables(read(environ)[1], 5, "other")
     assert suggested["KAFKA_LISTENER_SECURITY_PROTOCOL_MAP"] == "OUT:PLAINTEXT,IN:SASL_PLAINTEXT,QUORUM:SASL_PLAINTEXT"
     assert suggested["KAFKA_CONTROLLER_QUORUM_VOTERS"] == "5@other:9593,6@10.0.0.1:9593"
+    # The error tells the user to repeat the listener's own settings, which may be secret.
+    repeated = {name.replace("_NAME_IN_", "_NAME_QUORUM_"): value for name, value in environ.items()}
+    followed = {name: value for name, value in (environ | repeated | suggested).items() if name not in CONNECT}
+    image = variables.read(followed, [], IgnoredSettings())
+    config = parser.build(image.settings, image.file, "here", image.environ, IgnoredSettings())
+    assert config.logins()[1] == config.logins()[0]
 
 
 @pytest.mark.parametrize(
