@@ -97,7 +97,7 @@ def survey_json(survey: Survey, everything: bool) -> dict[str, Any]:
         ],
         "foreign": [_foreign(one) for one in survey.foreign],
         "unreachable": survey.unreachable,
-        "log_error": survey.log_error or None,
+        "log_error": survey.log_error,
     }
 
 
@@ -245,7 +245,7 @@ def examined_json(examined: TransactionReport) -> dict[str, Any]:
         **_times(examined.gtid, examined.time),
         "space": examined.gtid.space,
         **_decision(None if examined.forgotten else examined.record, bool(examined.orphaned)),
-        "orphan_reason": examined.orphaned or None,
+        "orphan_reason": examined.orphaned,
         "record_deleted": examined.forgotten,
         "branches": [_branch_json(found) for found in examined.branches],
         "unreachable": examined.unreachable,
@@ -261,9 +261,9 @@ def _branch_json(found: BranchStatus) -> dict[str, Any]:
         "prepared_seconds": None if prepared is None else prepared.age,
         "connected": prepared is not None and prepared.live,
         "owner": None if prepared is None else prepared.owner or None,
-        "error": found.error or None,
+        "error": found.error,
         "blocking": None if found.blocking is None else _blocking_json(found.blocking),
-        "blocking_error": found.blocking_error or None,
+        "blocking_error": found.blocking_error,
         "kafka": None if found.entry is None else _entry_json(found.entry),
     }
 

@@ -42,7 +42,14 @@ from quorate.transactions.errors import (
     VotedNoError,
 )
 from quorate.transactions.participants.kv import Kv
-from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.protocol.participant import (
+    Branch,
+    Outcome,
+    Participant,
+    Prepared,
+    ReplicatedParticipant,
+    Vote,
+)
 
 if TYPE_CHECKING:
     from quorate.transactions.kafka import Kafka
@@ -75,6 +82,7 @@ __all__ = [
     "ParticipantError",
     "Postgres",
     "Prepared",
+    "ReplicatedParticipant",
     "Transaction",
     "TransactionError",
     "UnknownBranchError",

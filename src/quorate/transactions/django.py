@@ -125,8 +125,8 @@ class AtomicBlock:
             for name in ("_commit", "_rollback", "_set_autocommit"):
                 own.pop(name, None)
 
-    def why_not(self) -> tuple[str, BaseException | None]:
-        """Return the reason why Django would not commit, and its cause. The reason is "" if it would."""
+    def why_not(self) -> tuple[str, BaseException | None] | None:
+        """Return the reason why Django would not commit, and its cause. Return None if it would commit."""
         wrapper = self.wrapper
         if wrapper.savepoint_ids:
             raise UsageError(f"an atomic block of the database {wrapper.alias!r} is open: leave it before the commit")
@@ -134,7 +134,7 @@ class AtomicBlock:
             cause = getattr(wrapper, "rollback_exc", None)
             said = f" ({' '.join(str(cause).split())})" if cause else ""
             return f"{wrapper.alias}: Django marked the transaction for rollback{said}", cause
-        return "", None
+        return None
 
     def leave(self, committed: bool) -> list[Callable[[], Any]]:
         """Leave the block after the transaction has ended. Return Django's ``on_commit`` hooks if it committed."""

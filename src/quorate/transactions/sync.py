@@ -422,8 +422,8 @@ class Transaction(BaseTransaction):
     def _check_django(self) -> None:
         """Roll back and raise AbortedError if Django has marked a connection for rollback."""
         for block in self._blocks:
-            why, cause = block.why_not()
-            if why:
+            if refusal := block.why_not():
+                why, cause = refusal
                 self._roll_back()
                 raise AbortedError(self.gtid, why) from cause
 

@@ -211,7 +211,7 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
         engine, run = coordinator.engine, coordinator.executor.run
         committed = {transfer(coordinator)}
         coordinator.sweep()
-        run(engine.participants["failing"].confirm())
+        run(next(one for one in engine.databases if one.name == "failing").confirm())
         with monkeypatch.context() as patch:
             patch.setattr(commit, "ROLLBACK_TIMEOUT", 500 * MILLISECOND)
             if isinstance(database, ReplicatedPostgres):

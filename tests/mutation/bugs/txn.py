@@ -20,6 +20,7 @@ from quorate.transactions.participants.postgres import (
     _VOTE_QUERY,
     PostgresBranch,
     PostgresParticipant,
+    Stage,
     _format_query,
     gid,
 )
@@ -141,9 +142,8 @@ def _prepare_unless_it_has_no_number(self: PostgresParticipant, branch: Branch) 
     return Vote.YES
 
 
-def _undo_without_outcome_check(self: PostgresParticipant, branch: Branch, begun: PostgresBranch) -> Flow[str]:
+def _undo_without_outcome_check(self: PostgresParticipant, branch: Branch, begun: PostgresBranch) -> Flow[None]:
     yield from _undo(self, branch, begun)
-    return ""
 
 
 def _no_owner(self: XaParticipant, branch: Branch) -> Flow[None]:
@@ -290,8 +290,8 @@ def _knows_whole_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
 
 def _rollback_of_a_branch_never_sent(self: PostgresParticipant, branch: Branch) -> Flow[None]:
     begun = self._begun.get(branch.gtid.text)
-    if begun is not None and not begun.prepared and begun.session.state() != BROKEN:
-        begun.sent = False
+    if begun is not None and begun.stage is Stage.SENT and begun.session.state() != BROKEN:
+        begun.stage = Stage.VOTE_REQUESTED
     return _rollback(self, branch)
 
 
@@ -673,7 +673,7 @@ BUGS: Final = Catalog(
             (
                 "forgotten-branch-rolled-back",
                 "A branch that is prepared again after a failover is rolled back, because its decision was deleted.",
-                Patch(incarnations, "why_doubtful", _returning("")),
+                Patch(incarnations, "why_doubtful", _returning(None)),
             ),
             (
                 "xids-outlast-failovers",

@@ -137,6 +137,8 @@ class MemoryLog:
     Each entry of ``loses`` fails one call of ``decide``, either "before" or "after" the record is written.
     """
 
+    last_resource = None
+
     def __init__(self) -> None:
         self.kept: dict[str, DecisionRecord] = {}
         self.stored_registers: dict[tuple[str, str], Register] = {}

@@ -19,7 +19,7 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.protocol.commit import EnlistedBranch, commit, commit_prepared, prepare
-from quorate.transactions.protocol.participant import Branch, Vote
+from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import sweep
 
@@ -447,8 +447,11 @@ def test_one_phase_commit_is_not_sent_after_the_deadline() -> None:
     assert single.one.calls == ["rollback"]
 
 
-class Replicated(OnePhaseMemory):
+class Replicated(OnePhaseMemory, ReplicatedParticipant):
     """A participant whose commit is visible before its replica has it."""
+
+    def incarnation(self) -> str:
+        return ""
 
     def confirm(self) -> None:
         self._called("confirm")

@@ -14,11 +14,12 @@ from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.postgres_history import History, WalPosition
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.flow import Flow
+from quorate.transactions.protocol.participant import ReplicatedParticipant
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.timings import RETENTION, UNKNOWN_AFTER
 
 
-class Database(Memory):
+class Database(Memory, ReplicatedParticipant):
     def __init__(self, store: Store, starts: int) -> None:
         super().__init__(store)
         self.starts = starts

@@ -36,9 +36,9 @@ class BranchStatus:
     Attributes:
         prepared: The participant's entry for the branch, or None if it is not prepared.
         outcome: The branch's outcome, or None if the participant could not be queried.
-        error: The reason why the participant could not be queried, or "".
+        error: The reason why the participant could not be queried, or None.
         blocking: The branch's locks and their waiters, if they were requested.
-        blocking_error: The reason why the locks could not be queried, or "".
+        blocking_error: The reason why the locks could not be queried, or None.
         entry: The events and offsets of a Kafka branch that has not committed, if the locks were requested.
     """
 
@@ -47,9 +47,9 @@ class BranchStatus:
         self.branch = branch
         self.prepared: Prepared | None = None
         self.outcome: Outcome | None = None
-        self.error = ""
+        self.error: str | None = None
         self.blocking: Blocking | None = None
-        self.blocking_error = ""
+        self.blocking_error: str | None = None
         self.entry: IdEntry | None = None
 
 
@@ -61,7 +61,7 @@ class TransactionReport:
         forgotten: True if the transaction is so old that its record has been deleted.
         branches: The branches that the record names, and those that are prepared.
         unreachable: The error of each participant that may or may not have a branch.
-        orphaned: The reason why the log cannot decide the transaction, or "".
+        orphaned: The reason why the log cannot decide the transaction, or None.
     """
 
     def __init__(self, gtid: Gtid, record: DecisionRecord | None, time: float) -> None:
@@ -69,7 +69,7 @@ class TransactionReport:
         self.forgotten = record is not None and record.reason == TOO_LATE
         self.record = record
         self.time = time
-        self.orphaned = ""
+        self.orphaned: str | None = None
         self.branches: list[BranchStatus] = []
         self.unreachable: dict[str, str] = {}
 

@@ -72,7 +72,7 @@ class Survey:
         transactions: The transactions of this space, oldest first.
         foreign: The prepared branches that recovery leaves alone.
         unreachable: The error of each participant that could not be queried.
-        log_error: The reason why the decision log could not be read, or "". If it is set, no decisions are known.
+        log_error: The reason why the decision log could not be read, or None. If it is set, no decisions are known.
     """
 
     def __init__(self, time: float) -> None:
@@ -80,7 +80,7 @@ class Survey:
         self.transactions: list[TransactionStatus] = []
         self.foreign: list[ForeignBranch] = []
         self.unreachable: dict[str, str] = {}
-        self.log_error = ""
+        self.log_error: str | None = None
 
 
 def survey(

@@ -48,6 +48,8 @@ class KvLog:
         space: The coordinator's space.
     """
 
+    last_resource = None
+
     def __init__(self, client: Client | AsyncClient, space: str = "default") -> None:
         self.client = client
         self._store = cast(AsyncClient, client)

@@ -55,6 +55,8 @@ class LocalLog:
 
     blocks = True
     """The methods block on the disk."""
+    last_resource = None
+    unreadable = ()
 
     def __init__(self, path: Path | str, space: str = "default") -> None:
         """Open the file, and create it and its directory if necessary. ``space`` is the coordinator's space.

@@ -117,6 +117,8 @@ class ZooKeeperLog:
         UsageError: The address, the space or the root is invalid.
     """
 
+    last_resource = None
+
     def __init__(
         self,
         client: Any,

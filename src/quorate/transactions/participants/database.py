@@ -14,7 +14,7 @@ from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, 
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Call, Flow
-from quorate.transactions.protocol.participant import Branch, Participant
+from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant
 
 AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
 LOCK_TIMEOUT = 2 * SECOND
@@ -31,7 +31,7 @@ class Setup(Protocol):
     def forked(self) -> None: ...
 
 
-class DatabaseParticipant(Participant, Generic[AnyBranch]):
+class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     """A SQL database as a participant.
 
     Args:

@@ -41,7 +41,11 @@ _NOT_ALLOWED = "1227"
 _INNODB_DELAY = 150 * MILLISECOND
 """InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
 _RELEASE_DELAY = 100 * MILLISECOND
-"""The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds."""
+"""The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds.
+
+A user without the PROCESS privilege cannot observe the release: XA RECOVER lists the branch throughout, and the
+connection leaves the process list before it. With that privilege, SHOW ENGINE INNODB STATUS shows it, but not by xid.
+"""
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
     "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'RPL_SEMI_SYNC_MASTER_{}')"

@@ -22,6 +22,7 @@ import hashlib
 import struct
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import lru_cache
 from typing import Any
 
@@ -79,7 +80,7 @@ _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
-_ENDS = {"0": "", "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
+_ENDS = {"1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
 """The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
 _OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
@@ -173,18 +174,27 @@ def _describe(error: SqlError) -> str:
     return f"{_ENDED}, or all its settings or locks were reset" if _NOT_OURS in str(error) else str(error)
 
 
+class Stage(Enum):
+    """The progress of a branch's vote or commit. It only moves down this list, and may skip a stage."""
+
+    ACTIVE = auto()
+    """The application is working. The branch's advisory lock belongs to the transaction."""
+    VOTE_REQUESTED = auto()
+    """The query before a one-phase commit was sent. From here on, the lock may be a session lock, or be released."""
+    SENT = auto()
+    """PREPARE TRANSACTION or COMMIT may have been sent. It may have taken effect despite an error."""
+    PREPARED = auto()
+    """The server has confirmed PREPARE TRANSACTION."""
+
+
 class PostgresBranch(ActiveBranch):
     """A PostgreSQL branch whose session is in this process."""
 
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
-        self.vote_requested = False
-        """True once the vote has been requested. The lock may then be a session lock, or already be released."""
-        self.sent = False
-        """True once PREPARE TRANSACTION or COMMIT may have been sent. It may have taken effect despite an error."""
+        self.stage = Stage.ACTIVE
         self.ended = False
         """True if the transaction was ended on its own connection, bypassing the coordinator."""
-        self.prepared = False
 
 
 class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
@@ -286,7 +296,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if begun.read_only:
             # It keeps its locks, and is rolled back after the other branches have ended.
             return Vote.READ_ONLY
-        begun.vote_requested = begun.sent = True
+        begun.stage = Stage.SENT
         prepare = f"prepare transaction '{gid(branch)}'"
         if self._witnesses is not None:
             prepare = f"{self._witnesses.insert(branch.gtid)}; {prepare}"
@@ -299,7 +309,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             vote = result = yield from self._run_prepare(begun, f"{_format_query(_VOTE_QUERY, branch)}; {prepare}")
         ((_, wrote, number),) = vote.rows
         self._expect("PREPARE TRANSACTION", result)
-        begun.prepared = True
+        begun.stage = Stage.PREPARED
         # From now on, statements on this connection no longer affect the branch.
         begun.session.detach()
         branch.token = f"{number}:{self._setup.system(begun.session)}"
@@ -352,7 +362,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if begun.read_only:
             yield from self.rollback(branch)
             return
-        begun.vote_requested = True
+        begun.stage = Stage.VOTE_REQUESTED
         try:
             # The xid reveals the outcome if the response to the commit is lost.
             ((_, wrote, number),) = (
@@ -365,7 +375,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             raise VotedNoError(f"{error}, before it was committed", error.code) from error
         number = f"{number}:{self._setup.system(session)}"
         branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.incarnation(session)}"
-        begun.sent = True
+        begun.stage = Stage.SENT
         self._expect("COMMIT", (yield from self._execute(session, "commit", "commit")))
         self._release(branch)
 
@@ -386,7 +396,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
-        begun.vote_requested = begun.sent = True
+        begun.stage = Stage.SENT
         statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); commit"
         try:
             result = yield from self._execute(begun.session, statement, "commit with the decision")
@@ -422,8 +432,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def rollback(self, branch: Branch) -> Flow[None]:
         """Roll back the branch. Raises BranchEndedError if it may have been committed on its own connection."""
         begun = self._begun.get(branch.gtid.text)
-        if begun is not None and not begun.prepared and begun.session.state() != sessions.BROKEN:
-            if not begun.vote_requested and begun.session.state() == sessions.IDLE:
+        if begun is not None and begun.stage is not Stage.PREPARED and begun.session.state() != sessions.BROKEN:
+            if begun.stage is Stage.ACTIVE and begun.session.state() == sessions.IDLE:
                 begun.ended = True
             try:
                 how = yield from self._undo(branch, begun)
@@ -435,12 +445,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 self._drop(branch)
             else:
                 # The setting does not distinguish our own commit or prepare from the application's.
-                if not how or begun.ended or not begun.sent:
+                if how is None or begun.ended or begun.stage is not Stage.SENT:
                     self._release(branch)
-                    if how:
+                    if how is not None:
                         raise BranchEndedError(how)
                     return
-        if begun is not None and (begun.ended or not begun.sent):
+        if begun is not None and (begun.ended or begun.stage in (Stage.ACTIVE, Stage.VOTE_REQUESTED)):
             self._drop(branch)
             if begun.ended and not begun.read_only:
                 # Only the lost session could have shown how it ended.
@@ -448,15 +458,17 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             return
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
-    def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str]:
-        """Roll back an unprepared branch. Return how it had already ended, or "" if it had not or was rolled back."""
+    def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str | None]:
+        """Roll back an unprepared branch. Return how it had already ended, or None if it had not or was rolled back."""
         undo = "" if begun.session.state() == sessions.IDLE else "rollback; "
         if begun.read_only:
             if undo:
                 yield from self._execute(begun.session, "rollback", "rollback")
-            return ""
+            return None
         # Releasing a lock that is not held writes a warning to the server's log.
-        held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()" if begun.vote_requested else ""
+        held = ""
+        if begun.stage is not Stage.ACTIVE:
+            held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()"
         result = yield from self._execute(
             begun.session,
             f"{undo}select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
@@ -464,7 +476,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
             "rollback",
         )
-        return _ENDS[result.tag.rpartition(" ")[2]]
+        return _ENDS.get(result.tag.rpartition(" ")[2])
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""

@@ -42,7 +42,7 @@ from quorate.transactions.errors import (
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep, with_timeout
-from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Vote
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, ReplicatedParticipant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.protocol.timings import (
@@ -202,7 +202,7 @@ def _propose_abort(
     last, prepared = _split_last(voted_yes, log)
     branches = [part.branch for part in prepared]
     record = DecisionRecord(gtid, Decision.ABORT, branches, (yield from now()), by, reason, done=not branches)
-    database = getattr(log, "last_resource", None)
+    database = log.last_resource
     stored = yield from decide(log, record, None if database is None else Branch(gtid, database.name), until)
     if last and stored.decision is Decision.COMMIT and stored.by != by:
         # The branch in the log's database commits only with its own coordinator's record.
@@ -225,7 +225,7 @@ def _split_last(
     parts: Sequence[EnlistedBranch], log: DecisionLog
 ) -> tuple[list[EnlistedBranch], Sequence[EnlistedBranch]]:
     """Return the branch that commits with the decision instead of being prepared, if there is one, and the others."""
-    database = getattr(log, "last_resource", None)
+    database = log.last_resource
     if database is None:
         return [], parts
     last = [part for part in parts if part.participant is database and not part.reads]
@@ -297,7 +297,7 @@ def confirmed_outcome(part: EnlistedBranch) -> Flow[Outcome]:
     """
     participant = part.participant
     outcome: Outcome = yield from invoke(f"{part.name}: outcome", participant, participant.outcome, part.branch)
-    if outcome is Outcome.COMMITTED and type(participant).confirm is not Participant.confirm:
+    if outcome is Outcome.COMMITTED and isinstance(participant, ReplicatedParticipant):
         yield from invoke(f"{part.name}: confirm", participant, participant.confirm)
         # The confirmation may have come from a new primary.
         outcome = yield from invoke(f"{part.name}: outcome", participant, participant.outcome, part.branch)
@@ -311,11 +311,11 @@ def prepare(
 
     If any branch does not agree, roll back all of them and raise AbortedError.
     """
-    message = ""
+    failure = None
     if terms is not None and not terms.covers(gtid) and not all(part.reads for part in parts):
-        message = yield from _extend_term(gtid, terms)
-    if message or gtid.deadline <= (yield from now()):
-        message = message or "the time was up before it was prepared"
+        failure = yield from _extend_term(gtid, terms)
+    if failure is not None or gtid.deadline <= (yield from now()):
+        message = failure or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
     last, voting = _split_last(parts, log)
@@ -349,8 +349,8 @@ def prepare(
     return staying
 
 
-def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
-    """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or ""."""
+def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str | None]:
+    """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or None."""
     pause = RETRY_BACKOFF / SECOND
     while True:
         try:
@@ -361,7 +361,7 @@ def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
             if (yield from now()) + pause > gtid.deadline:
                 return f"the decision log does not respond ({describe([error])})"
         else:
-            return ""
+            return None
         yield from sleep(pause)
         pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Protocol
 from quorate.errors import UsageError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.flow import Flow, invoke
+from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
@@ -45,6 +46,14 @@ class DecisionLog(Protocol):
     because the coordinator waits for the response.
     """
 
+    @property
+    def last_resource(self) -> Participant | None:
+        """The participant whose database holds the log, or None. Its branch commits together with the decision."""
+
+    @property
+    def unreadable(self) -> Sequence[str]:
+        """The invalid entries that the last call of ``records`` skipped, each with its error."""
+
     def decide(self, record: DecisionRecord, attached_writes: Any = None) -> Any:
         """Store a decision unless the transaction already has one. The call is idempotent.
 
@@ -66,7 +75,7 @@ class DecisionLog(Protocol):
     def records(self) -> Any:
         """Return a sequence of the records that are not ``settled``, at a cost that the others do not add to.
 
-        Invalid entries are skipped. A log may list them, each with its error, in an attribute ``unreadable``.
+        Invalid entries are skipped. They are listed in ``unreadable``.
         """
 
     def finished(self, after: str, limit: int) -> Any:

@@ -17,7 +17,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Register
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now, with_timeout
-from quorate.transactions.protocol.participant import Listed, Outcome, Participant
+from quorate.transactions.protocol.participant import Listed, Outcome, Participant, ReplicatedParticipant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.timings import SWEEP_TIMEOUT
 
@@ -59,8 +59,8 @@ class Findings:
         self.unchecked: dict[str, int] = {}
 
 
-def _with_incarnations(participants: Iterable[Participant]) -> list[Participant]:
-    return [one for one in participants if type(one).incarnation is not Participant.incarnation]
+def _with_incarnations(participants: Iterable[Participant]) -> list[ReplicatedParticipant]:
+    return [one for one in participants if isinstance(one, ReplicatedParticipant)]
 
 
 def _read(log: DecisionLog) -> Flow[tuple[int, dict[str, Server]]]:
@@ -80,7 +80,7 @@ def _write(log: DecisionLog, version: int, servers: Mapping[str, Server]) -> Flo
     )
 
 
-def _incarnation(participant: Participant) -> Flow[str]:
+def _incarnation(participant: ReplicatedParticipant) -> Flow[str]:
     return str((yield from invoke(f"sweep {participant.name}: incarnation", participant, participant.incarnation)))
 
 
@@ -200,7 +200,7 @@ def deletable(
     return found if (yield from _write(log, version, servers)) else []
 
 
-def _confirmed(participant: Participant) -> Flow[tuple[list[Gtid], str]]:
+def _confirmed(participant: ReplicatedParticipant) -> Flow[tuple[list[Gtid], str]]:
     """Return the prepared transactions and the incarnation. All other branches have ended on the replicas too."""
     listed: Listed = yield from invoke(f"sweep {participant.name}: recover", participant, participant.recover)
     yield from invoke(f"sweep {participant.name}: confirm", participant, participant.confirm)
@@ -209,19 +209,19 @@ def _confirmed(participant: Participant) -> Flow[tuple[list[Gtid], str]]:
 
 def may_have_forgotten(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[bool]:
     """Return True if a finished decision is better evidence than the participant, which deletes old outcomes."""
-    if not _with_incarnations([participant]):
+    if not isinstance(participant, ReplicatedParticipant):
         return True
     _, servers = yield from _read(log)
     return gtid.deadline <= servers.get(participant.name, Server()).forgotten
 
 
-def why_doubtful(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[str]:
-    """Return the reason why a prepared branch below the horizon may belong to a deleted COMMIT, or ""."""
-    if not _with_incarnations([participant]):
-        return ""
+def why_doubtful(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[str | None]:
+    """Return the reason why a prepared branch below the horizon may belong to a deleted COMMIT, or None."""
+    if not isinstance(participant, ReplicatedParticipant):
+        return None
     _, servers = yield from _read(log)
     server = servers.get(participant.name, Server())
     same = server.incarnation == (yield from _incarnation(participant))
     if gtid.deadline > (server.doubtful if same else server.forgotten):
-        return ""
+        return None
     return f"{participant.name} {DOUBTFUL}"

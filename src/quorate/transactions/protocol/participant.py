@@ -285,17 +285,6 @@ class Participant(ABC):
         """
         return {}
 
-    def incarnation(self) -> Any:
-        """Return a string that changes whenever the system may have lost commits, as in a failover or a restore.
-
-        Recovery then queries the ``outcome`` of all retained commits again. A lost branch must be reported as ABORTED.
-        The string may also change when nothing is lost.
-        """
-        return ""
-
-    def confirm(self) -> Any:
-        """Return once the synchronous replicas have all commits that are visible now. Otherwise wait, or raise."""
-
     def blocking(self, branch: Branch) -> Any:
         """Return a ``Blocking`` with the locks of a prepared branch, or None if that is not supported.
 
@@ -306,6 +295,22 @@ class Participant(ABC):
     def measure(self) -> Any:
         """Return a mapping of gauge names to values for the metrics, such as ``prepared_slots_used``."""
         return {}
+
+
+class ReplicatedParticipant(Participant):
+    """A participant whose system can lose commits, in a failover or a restore."""
+
+    @abstractmethod
+    def incarnation(self) -> Any:
+        """Return a string that changes whenever the system may have lost commits.
+
+        Recovery then queries the ``outcome`` of all retained commits again. A lost branch must be reported as ABORTED.
+        The string may also change when nothing is lost.
+        """
+
+    @abstractmethod
+    def confirm(self) -> Any:
+        """Return once the synchronous replicas have all commits that are visible now. Otherwise wait, or raise."""
 
 
 class LogBackedParticipant(Participant):

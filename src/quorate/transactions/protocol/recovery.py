@@ -18,6 +18,7 @@ records are kept. A wrong clock makes transactions abort early or late, but cann
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
+from typing import NamedTuple
 
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
@@ -83,6 +84,17 @@ class SweepReport:
             self.heuristic.append((gtid.text, participant, what))
 
 
+class _Context(NamedTuple):
+    """The state that a sweep shares among its participants. ``known`` has the records that it has read or written."""
+
+    log: DecisionLog
+    by: str
+    known: dict[Gtid, DecisionRecord]
+    released: Container[str]
+    orphans: OrphanCheck
+    report: SweepReport
+
+
 def sweep(
     participants: Mapping[str, Participant],
     log: DecisionLog,
@@ -102,11 +114,10 @@ def sweep(
     known: dict[Gtid, DecisionRecord] = {
         record.gtid: record for record in (yield from invoke("sweep log: records", log, log.records))
     }
-    report.unreadable = list(getattr(log, "unreadable", ()))
-    orphans = OrphanCheck(participants, log)
+    report.unreadable = list(log.unreadable)
+    context = _Context(log, by, known, released, OrphanCheck(participants, log), report)
     results = yield from gather(
-        [_sweep_one(one, log, space, by, known, report, released, orphans) for one in participants.values()],
-        SWEEP_TIMEOUT / SECOND,
+        [_sweep_one(one, space, context) for one in participants.values()], SWEEP_TIMEOUT / SECOND
     )
     listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
@@ -129,18 +140,9 @@ def sweep(
     return report
 
 
-def _sweep_one(
-    participant: Participant,
-    log: DecisionLog,
-    space: str,
-    by: str,
-    known: dict[Gtid, DecisionRecord],
-    report: SweepReport,
-    released: Container[str],
-    orphans: OrphanCheck,
-) -> Flow[set[Gtid]]:
+def _sweep_one(participant: Participant, space: str, context: _Context) -> Flow[set[Gtid]]:
     """Sweep one participant, and return the transactions that are still prepared there afterwards."""
-    name = participant.name
+    name, report = participant.name, context.report
     incomplete = None
     for again in range(ROUNDS):
         try:
@@ -158,7 +160,7 @@ def _sweep_one(
                     report.foreign.append((name, prepared.name))
                 continue
             part = EnlistedBranch(branch, participant)
-            if (yield from _end(part, prepared, log, by, known, report, time, released, orphans)):
+            if (yield from _end(part, prepared, time, context)):
                 ended += 1
             else:
                 left.add(branch.gtid)
@@ -185,93 +187,122 @@ def _is_late(gtid: Gtid, time: float, age: float | None = None) -> bool:
     )
 
 
-def _end(
-    part: EnlistedBranch,
-    prepared: Prepared,
-    log: DecisionLog,
-    by: str,
-    known: dict[Gtid, DecisionRecord],
-    report: SweepReport,
-    time: float,
-    released: Container[str],
-    orphans: OrphanCheck,
-) -> Flow[bool]:
-    """End a prepared branch if its transaction is decided or overdue. Return True if it has ended."""
+def _end(part: EnlistedBranch, prepared: Prepared, time: float, context: _Context) -> Flow[bool]:
+    """End a prepared branch if its transaction is decided or overdue. Return True if it has ended.
+
+    ``prepared`` is the branch as its participant listed it at ``time``. That list may be stale by now.
+    """
     gtid = part.branch.gtid
-    record = known.get(gtid)
-    late = _is_late(gtid, time, prepared.age)
+    overdue = _is_late(gtid, time, prepared.age)
     try:
-        if record is None:
-            # The list of records may be older than the decision.
-            record = yield from invoke("sweep log: read", log, log.read, gtid)
-        if record is None:
-            if not late or gtid.text in released or (yield from _is_orphan(gtid, orphans, report)):
-                return False
-            abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
-            record = yield from decide(log, abort, None, time)
+        record = yield from _decision_of(gtid, context)
+        if record is None and overdue:
+            record = yield from _abort_undecided(part, time, context)
     except RemoteProtocolError as error:
         # This record is unreadable, but other transactions can still be recovered.
-        report.unreachable[part.name] = str(error)
+        context.report.unreachable[part.name] = str(error)
         return False
-    known[gtid] = record
-    if (prepared.live or part.participant.holds(part.branch)) and not late:
-        # Its own coordinator is about to end it.
+    if record is None:
         return False
-    if gtid.text in released:
-        # The list is stale. This check comes second, because a transaction is added before ``holds`` turns false.
+    context.known[gtid] = record
+
+    its_coordinator_ends_it = (prepared.live or part.participant.holds(part.branch)) and not overdue
+    # ``released`` is checked second, because a transaction is added to it before ``holds`` turns false.
+    if its_coordinator_ends_it or gtid.text in context.released:
         return False
-    kept = record.branch(part.name)
-    if kept is not None:
-        part.branch.token = kept.token or part.branch.token
-    elif record.decision is Decision.COMMIT:
-        yield from _report_heuristic(
-            record, part.name, "prepared, though the decision does not name it", known, log, report
-        )
+    if record.decision is Decision.COMMIT and record.branch(part.name) is None:
+        what = "prepared, though the decision does not name it"
+        yield from _report_heuristic(record, part.name, what, context.known, context.log, context.report)
         return False
+
+    forgotten = record.reason == TOO_LATE
     try:
-        if record.reason == TOO_LATE:
-            # All branches had applied the deleted decision. So this list is stale, or the branch arrived late or
-            # reappeared.
-            found = yield from invoke(
-                f"sweep {part.name}: outcome", part.participant, part.participant.outcome, part.branch
-            )
-            if found is Outcome.COMMITTED:
-                return True
-            # A branch that is listed from the log's own registers may outlive its finished decision.
-            listed_by_log = isinstance(part.participant, LogBackedParticipant)
-            if not listed_by_log and (yield from _is_orphan(gtid, orphans, report)):
-                return False
-            if found is not Outcome.ABORTED and (
-                why := (yield from incarnations.why_doubtful(part.participant, log, gtid))
-            ):
-                report.orphaned[gtid] = why
-                return False
-        elif kept is None or kept.token != part.branch.token:
-            # Record the token, so that the outcome can be queried if the branch turns out to be gone.
-            record = known[gtid] = amended(known[gtid], branches=[part.branch])
-            yield from invoke("sweep log: amend", log, log.amend, [record])
-        yield from invoke(f"sweep {part.name}: fence", part.participant, part.participant.fence, part.branch)
-        outcome = yield from finish_once(record.decision, part)
+        outcome = yield from (_end_forgotten(part, context) if forgotten else _end_decided(part, record, context))
     except Exception as error:
-        report.unreachable[part.name] = str(error) or type(error).__name__
+        context.report.unreachable[part.name] = str(error) or type(error).__name__
         return False
-    if record.reason == TOO_LATE and outcome is Outcome.COMMITTED:
-        # As above, but the participant's first response was out of date.
-        return True
-    if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
-        yield from _report_heuristic(record, part.name, outcome.value, known, log, report)
-    elif not part.ended_before:
-        # Otherwise the list was stale: under load, coordinators end branches while a sweep runs.
-        (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((gtid.text, part.name))
+    if outcome is Outcome.PREPARED:
+        return False
+    # A forgotten decision may have been a COMMIT, so a committed branch does not contradict it.
+    if not (forgotten and outcome is Outcome.COMMITTED):
+        yield from _report_outcome(part, record, outcome, context)
     return True
 
 
-def _is_orphan(gtid: Gtid, orphans: OrphanCheck, report: SweepReport) -> Flow[bool]:
+def _decision_of(gtid: Gtid, context: _Context) -> Flow[DecisionRecord | None]:
+    """Return the transaction's record, or None if it is undecided."""
+    record = context.known.get(gtid)
+    if record is None:
+        # The sweep's list of records may be older than the decision.
+        record = yield from invoke("sweep log: read", context.log, context.log.read, gtid)
+    return record
+
+
+def _abort_undecided(part: EnlistedBranch, time: float, context: _Context) -> Flow[DecisionRecord | None]:
+    """Propose ABORT, and return the decision that has won. Return None if the transaction must be left alone."""
+    gtid = part.branch.gtid
+    if gtid.text in context.released or (yield from _is_orphan(gtid, context)):
+        return None
+    abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, context.by, "undecided, and its time is up")
+    return (yield from decide(context.log, abort, None, time))
+
+
+def _end_decided(part: EnlistedBranch, record: DecisionRecord, context: _Context) -> Flow[Outcome]:
+    """Apply a stored decision to the branch, and return its outcome.
+
+    The record gets the branch's token first, so that the outcome can be queried if the branch turns out to be gone.
+    """
+    recorded = record.branch(part.name)
+    if recorded is not None and recorded.token:
+        part.branch.token = recorded.token
+    elif recorded is None or part.branch.token:
+        context.known[record.gtid] = with_token = amended(record, branches=[part.branch])
+        yield from invoke("sweep log: amend", context.log, context.log.amend, [with_token])
+    return (yield from _fence_and_finish(part, record.decision))
+
+
+def _end_forgotten(part: EnlistedBranch, context: _Context) -> Flow[Outcome]:
+    """Roll back a branch below the log's horizon. Return its outcome, which is PREPARED if it is left to an operator.
+
+    A decision is deleted only after all branches have applied it. So the list is stale, or the prepare arrived late, or
+    a failover has brought the branch back. In the last case the decision may have been COMMIT.
+    """
+    participant, gtid = part.participant, part.branch.gtid
+    outcome = yield from invoke(f"sweep {part.name}: outcome", participant, participant.outcome, part.branch)
+    if outcome is Outcome.COMMITTED:
+        return Outcome.COMMITTED
+    # A branch that is listed from the log's own registers may outlive its finished decision.
+    if not isinstance(participant, LogBackedParticipant) and (yield from _is_orphan(gtid, context)):
+        return Outcome.PREPARED
+    if outcome is not Outcome.ABORTED:
+        doubt = yield from incarnations.why_doubtful(participant, context.log, gtid)
+        if doubt is not None:
+            context.report.orphaned[gtid] = doubt
+            return Outcome.PREPARED
+    return (yield from _fence_and_finish(part, Decision.ABORT))
+
+
+def _fence_and_finish(part: EnlistedBranch, decision: Decision) -> Flow[Outcome]:
+    yield from invoke(f"sweep {part.name}: fence", part.participant, part.participant.fence, part.branch)
+    return (yield from finish_once(decision, part))
+
+
+def _is_orphan(gtid: Gtid, context: _Context) -> Flow[bool]:
     """Return True, and report it, if the log may have lost the transaction's decision."""
-    why = report.orphaned.get(gtid) or (yield from orphans.why(gtid))
-    if why:
-        report.orphaned[gtid] = why
-    return bool(why)
+    why = context.report.orphaned.get(gtid) or (yield from context.orphans.why(gtid))
+    if why is not None:
+        context.report.orphaned[gtid] = why
+    return why is not None
+
+
+def _report_outcome(part: EnlistedBranch, record: DecisionRecord, outcome: Outcome, context: _Context) -> Flow[None]:
+    """Report an ended branch as committed, rolled back or heuristic."""
+    report = context.report
+    if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
+        yield from _report_heuristic(record, part.name, outcome.value, context.known, context.log, report)
+    elif not part.ended_before:
+        # Otherwise the list was stale: under load, coordinators end branches while a sweep runs.
+        (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((record.gtid.text, part.name))
 
 
 def _report_heuristic(

@@ -124,14 +124,14 @@ class OrphanCheck:
         self._participants = dict(participants)
         self._log = log
 
-    def why(self, gtid: Gtid) -> Flow[str]:
-        """Return the reason why a transaction without a record must not be presumed aborted, or "".
+    def why(self, gtid: Gtid) -> Flow[str | None]:
+        """Return the reason why a transaction without a record must not be presumed aborted, or None.
 
         A participant that does not respond is not asked again, and does not prevent an abort. Otherwise its outage
         would keep the locks of all others.
         """
         if not gtid.term:
-            return ""
+            return None
         queried = dict(self._participants)
         results = yield from gather(
             [invoke(f"sweep {name}: outcome", one, one.outcome, Branch(gtid, name)) for name, one in queried.items()],
@@ -148,5 +148,5 @@ class OrphanCheck:
             record: DecisionRecord | None = yield from invoke("sweep log: read", self._log, self._log.read, gtid)
             if record is None or record.reason == TOO_LATE:
                 return f"it is committed at {', '.join(committed)}, but this decision log has no decision"
-            return ""
-        return "" if (yield from knows(self._log, gtid)) else UNKNOWN_TERM
+            return None
+        return None if (yield from knows(self._log, gtid)) else UNKNOWN_TERM
