@@ -19,7 +19,7 @@ from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, sleep
 from quorate.transactions.protocol.participant import Listed
 from quorate.transactions.protocol.recovery import sweep
-from quorate.transactions.protocol.timings import TERM_EXTENSION
+from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION
 
 _PROCESSES_MAX = 20
 _WRONG_SWEEP_SECONDS = 0.5
@@ -132,7 +132,7 @@ class Nemesis(BaseNemesis):
         """Copy the log, and use the copy later. It is only asked about transactions that it must not know."""
         world, copy = self._world, self._new_store()
         copy.items, copy.revision = dict(world.store.items), world.store.revision
-        age = TERM_EXTENSION / SECOND + max(process.skew for process in self._processes) + 0.001
+        age = ENROLLMENT_EXTENSION / SECOND + max(process.skew for process in self._processes) + 0.001
         world.scheduler.after(round(age * SECOND), self._recover_with, copy, world.seconds() + age, sweeps)
 
     def _new_store(self) -> SimStore:

@@ -30,7 +30,7 @@ KAFKA_FAULTS: Final = (
 )
 """The faults that have an effect only with the option ``kafka``."""
 LOG_FAULTS: Final = ("empty_log", "old_log")
-"""The faults that no seed enables by itself. Only with one of them do transaction ids have terms."""
+"""The faults that no seed enables by itself. Only with one of them do transaction ids have enrollments."""
 OPTIONAL_FAULTS: Final = (*LOG_FAULTS, "failover")
 """A failover loses commits. The checks allow for that only without clock skew and branches that end by hand.
 

@@ -30,12 +30,12 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
 from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.enrollments import Enrollments
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
 from quorate.transactions.protocol.incarnations import DOUBTFUL
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.terms import Terms
 
 LATE_SECONDS = 20.0
 """The application must get an outcome within this time after the deadline, even if servers are silent.
@@ -66,10 +66,14 @@ class CoordinatorProcess:
         if world.log_server is not None:
             self.log = DatabaseLog(self.participants[world.log_server.name], SPACE)
             self._losses = LossCheck(self.log, SPACE)
-        self.terms: Terms | None = None
+        self.enrollments: Enrollments | None = None
         if any(fault in world.options["enabled"] for fault in LOG_FAULTS):
-            random = partial(RandomStream(world.seed, f"terms {number}").between, 0, (1 << gtids.TERM_BITS) - 1)
-            self.terms = Terms(self.log, random, lambda error: world.report_violation(f"false alarm: {error}"))
+            random = partial(
+                RandomStream(world.seed, f"enrollments {number}").between, 0, (1 << gtids.ENROLLMENT_BITS) - 1
+            )
+            self.enrollments = Enrollments(
+                self.log, random, lambda error: world.report_violation(f"false alarm: {error}")
+            )
         self.kafka = None if world.kafka is None else KafkaWorkload(world, world.kafka, self.name, self.log)
         if self.kafka is not None:
             self.participants[KAFKA] = self.kafka.participant
@@ -175,8 +179,8 @@ class CoordinatorProcess:
         """Run a transaction that processes ``inputs``. ``outcome`` resolves to the result of its commit."""
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
-        term = "" if self.terms is None else self.terms.current(moment)
-        gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1), term)
+        enrollment = "" if self.enrollments is None else self.enrollments.current(moment)
+        gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1), enrollment)
         parts: list[EnlistedBranch] = []
         wrote: list[str] = []
         sessions: list[SimSession] = []
@@ -255,7 +259,7 @@ class CoordinatorProcess:
             part.name: database_of(part).session_of(part.branch) for part in parts if part.name != KAFKA
         }
         try:
-            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early, self.terms)
+            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early, self.enrollments)
             reported = "committed"
         except AbortedError as error:
             reported = "aborted"

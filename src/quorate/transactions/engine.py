@@ -47,11 +47,11 @@ from quorate.transactions.protocol.commit import (
     prepare,
 )
 from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
 from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.protocol.timings import AHEAD_MAX
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
@@ -115,7 +115,7 @@ class Engine:
     def _set_identity(self) -> None:
         self.pid = os.getpid()
         self.by = f"{socket.gethostname()}:{self.pid}:{secrets.token_hex(3)}"
-        self.terms = Terms(self.log, lambda: secrets.randbits(gtids.TERM_BITS), _log_lost_term)
+        self.enrollments = Enrollments(self.log, lambda: secrets.randbits(gtids.ENROLLMENT_BITS), _log_lost_enrollment)
 
     def forked(self) -> None:
         """Reset the engine in a forked child. Participants and logs register for the fork themselves."""
@@ -140,14 +140,16 @@ class Engine:
             participant.keep_witnesses()
         self.participants[name] = participant
         if isinstance(participant, DatabaseParticipant) and participant.max_open and name not in self.pools:
-            most = participant.max_open
+            capacity = participant.max_open
             connect = participant.connect_async if self.asynchronous else participant.connect
-            self.pools[name] = Pool(name, connect, most, f"max_open = {most}", resets=True)
+            self.pools[name] = Pool(name, connect, capacity, f"max_open = {capacity}", resets=True)
 
     def new_gtid(self, timeout: float | None) -> gtids.Gtid:
         seconds = self.timeout if timeout is None else timeout
         began = time.time()
-        return gtids.new(self.space, began, seconds, secrets.randbits(gtids.RANDOM_BITS), self.terms.current(began))
+        return gtids.new(
+            self.space, began, seconds, secrets.randbits(gtids.RANDOM_BITS), self.enrollments.current(began)
+        )
 
     def check_kind(self, what: str, asynchronous: bool) -> None:
         """Raise UsageError unless the coordinator and ``what`` are both asynchronous or both blocking."""
@@ -396,7 +398,7 @@ def _log_rechecked(report: SweepReport) -> set[tuple[str, str]]:
     return {(record.gtid.text, name) for record, name in report.rechecked.lost}
 
 
-def _log_lost_term(error: TermLostError) -> None:
+def _log_lost_enrollment(error: EnrollmentLostError) -> None:
     log.error("%s; `quorate txn list` shows the transactions that it can no longer decide", error)
 
 
@@ -643,7 +645,7 @@ class TransactionState:
             self.busy = True
         started = time.perf_counter()
         try:
-            flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by, self.engine.terms)
+            flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by, self.engine.enrollments)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
             # Only a commit decision could commit it, and only this process would write one.
@@ -676,7 +678,7 @@ class TransactionState:
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
             else:
-                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early, self.engine.terms)
+                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early, self.engine.enrollments)
             ended = yield from self._observed(flow)
             if ended.applied:
                 yield from self._end_readers()

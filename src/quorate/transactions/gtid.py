@@ -1,4 +1,4 @@
-"""Global transaction ids: ``q.<space>.<time><random><term>.<timeout>``.
+"""Global transaction ids: ``q.<space>.<time><random><enrollment>.<timeout>``.
 
 An example is ``q.shop.01jde0z3v5zk6y7w8x9a0b1c2d7fq2m9xe.4w8``.
 
@@ -6,10 +6,10 @@ The space identifies the owner: recovery touches no other spaces. The time and t
 which any process that finds the transaction prepared and undecided may write an abort decision. The clock affects only
 when that is tried, never safety.
 
-The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. The term (8) ties
-the transaction to its decision log (``protocol.terms``). An id that was made without a coordinator has no term, and any
-log may decide it. All parts are in Crockford's base 32. An id has at most 64 bytes, which is the limit of X/Open XA for
-a global transaction id.
+The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. The enrollment (8)
+ties the transaction to its decision log (``protocol.enrollments``). An id that was made without a coordinator has no
+enrollment, and any log may decide it. All parts are in Crockford's base 32. An id has at most 64 bytes, which is the
+limit of X/Open XA for a global transaction id.
 """
 
 import re
@@ -30,7 +30,7 @@ _TEXT = re.compile(
 )
 TIMEOUT_MAX = 1 * DAY
 RANDOM_BITS = 80
-TERM_BITS = 40
+ENROLLMENT_BITS = 40
 
 
 def _encode(number: int, width: int = 1) -> str:
@@ -70,15 +70,15 @@ class Gtid:
         space: The space that it belongs to.
         began: The start of the transaction, in seconds since the Unix epoch.
         deadline: The end of its time limit, in seconds since the Unix epoch.
-        term: The term of its coordinator, or "".
+        enrollment: The enrollment of its coordinator, or "".
     """
 
-    def __init__(self, text: str, space: str, began: float, deadline: float, term: str = "") -> None:
+    def __init__(self, text: str, space: str, began: float, deadline: float, enrollment: str = "") -> None:
         self.text = text
         self.space = space
         self.began = began
         self.deadline = deadline
-        self.term = term
+        self.enrollment = enrollment
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Gtid) and other.text == self.text
@@ -93,13 +93,13 @@ class Gtid:
         return f"Gtid({self.text!r})"
 
 
-def new_term(random: int) -> str:
-    """Create a term from 40 random bits."""
-    return _encode(random % (1 << TERM_BITS), 8)
+def new_enrollment(random: int) -> str:
+    """Create an enrollment from 40 random bits."""
+    return _encode(random % (1 << ENROLLMENT_BITS), 8)
 
 
-def new(space: str, now: float, timeout: float, random: int, term: str = "") -> Gtid:
-    """Create an id from the Unix time, the timeout in seconds, 80 random bits, and the coordinator's term.
+def new(space: str, now: float, timeout: float, random: int, enrollment: str = "") -> Gtid:
+    """Create an id from the Unix time, the timeout in seconds, 80 random bits, and the coordinator's enrollment.
 
     Raises UsageError if the timeout is out of range.
     """
@@ -107,8 +107,8 @@ def new(space: str, now: float, timeout: float, random: int, term: str = "") -> 
         raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX / SECOND:g}")
     began = int(now * 1000)
     lasting = int(timeout * 1000)
-    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{term}.{_encode(lasting)}"
-    return Gtid(text, space, began / 1000, (began + lasting) / 1000, term)
+    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{enrollment}.{_encode(lasting)}"
+    return Gtid(text, space, began / 1000, (began + lasting) / 1000, enrollment)
 
 
 def parse(text: str) -> Gtid | None:
@@ -116,9 +116,9 @@ def parse(text: str) -> Gtid | None:
     found = _TEXT.match(text)
     if found is None:
         return None
-    space, time, term, timeout = found.groups("")
+    space, time, enrollment, timeout = found.groups("")
     began, lasting = _decode(time), _decode(timeout)
     if not 0 < lasting <= TIMEOUT_MAX // MILLISECOND:
         # Such a transaction might never be considered overdue.
         return None
-    return Gtid(text, space, began / 1000, (began + lasting) / 1000, term)
+    return Gtid(text, space, began / 1000, (began + lasting) / 1000, enrollment)

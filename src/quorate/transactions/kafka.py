@@ -103,15 +103,15 @@ class Kafka(KafkaParticipant):
             retain_bytes=retain_bytes,
             max_open=max_open,
         )
-        connections.most += max_open
+        connections.capacity += max_open
         fork.register(self)
 
 
 class _BrokerPool(Pool):
     """The connections to one broker. They are opened in its own threads, so a hung broker delays nothing else."""
 
-    def __init__(self, name: str, connect: Callable[[], KafkaConnection], most: int) -> None:
-        super().__init__(name, connect, most)
+    def __init__(self, name: str, connect: Callable[[], KafkaConnection], capacity: int) -> None:
+        super().__init__(name, connect, capacity)
         self._threads = ThreadPoolExecutor(_CONNECTING_MAX, "quorate-kafka-connect")
 
     def _new(self) -> Flow[Any]:
@@ -131,15 +131,15 @@ class _BrokerPool(Pool):
 
 
 class PooledTransport:
-    """Sends each request on a connection of its own, from a pool of at most ``most`` for each broker.
+    """Sends each request on a connection of its own, from a pool of at most ``capacity`` for each broker.
 
     Any thread and any event loop may use it.
     """
 
-    def __init__(self, name: str, connect: Callable[[tuple[str, int]], KafkaConnection], most: int) -> None:
+    def __init__(self, name: str, connect: Callable[[tuple[str, int]], KafkaConnection], capacity: int) -> None:
         self._name = name
         self._connect = connect
-        self.most = most
+        self.capacity = capacity
         self._pools: dict[tuple[str, int], Pool] = {}
         self._closed = False
         fork.register(self)
@@ -155,7 +155,9 @@ class PooledTransport:
             raise ConnectionBrokenError(f"{self._name} is closed")
         pool = self._pools.get(address)
         if pool is None:
-            pool = self._pools.setdefault(address, _BrokerPool(self._name, partial(self._connect, address), self.most))
+            pool = self._pools.setdefault(
+                address, _BrokerPool(self._name, partial(self._connect, address), self.capacity)
+            )
         connection: Any
         try:
             connection, _ = yield from pool.take()
@@ -179,7 +181,7 @@ class PooledTransport:
 
 def transport(
     name: str,
-    most: int,
+    capacity: int,
     /,
     *,
     client_id: object = "quorate",
@@ -234,7 +236,7 @@ def transport(
             sasl = _login(sasl_mechanism, login)
     except UsageError as error:
         raise UsageError(f"{name}: {error}") from None
-    return PooledTransport(name, lambda address: connect(name, address, client_id, context, sasl), most)
+    return PooledTransport(name, lambda address: connect(name, address, client_id, context, sasl), capacity)
 
 
 def _refuse(settings: Mapping[str, object], why: str) -> None:

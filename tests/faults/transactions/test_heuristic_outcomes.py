@@ -40,7 +40,7 @@ def prepared(coordinator: Coordinator) -> Transaction:
     """Return a transaction whose coordinator crashed between the votes and the decision."""
     tx = coordinator.transaction(timeout=60.0)
     transfer(tx)
-    run(coordinator.engine.terms, "extend", tx._txn.gtid)
+    run(coordinator.engine.enrollments, "extend", tx._txn.gtid)
     for part in tx._txn.parts:
         run(part.participant, "prepare", part.branch)
         part.participant.let_go(part.branch)

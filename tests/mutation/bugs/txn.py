@@ -27,7 +27,7 @@ from quorate.transactions.participants.postgres import (
 from quorate.transactions.participants.postgres_history import History
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol import commit as commits
-from quorate.transactions.protocol import incarnations, recovery, terms
+from quorate.transactions.protocol import enrollments, incarnations, recovery
 from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke, now
@@ -278,14 +278,14 @@ def _without_limit(seconds: float, flow: Flow[Any]) -> Flow[Any]:
     return (yield from flow)
 
 
-def _knows_unknown_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
-    _, ends = yield from terms._read(log, gtid.term)
-    return gtid.term not in ends or gtid.began < ends[gtid.term]
+def _knows_unknown_enrollments(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    _, ends = yield from enrollments._read(log, gtid.enrollment)
+    return gtid.enrollment not in ends or gtid.began < ends[gtid.enrollment]
 
 
-def _knows_whole_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
-    _, ends = yield from terms._read(log, gtid.term)
-    return gtid.term in ends
+def _knows_whole_enrollments(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    _, ends = yield from enrollments._read(log, gtid.enrollment)
+    return gtid.enrollment in ends
 
 
 def _rollback_of_a_branch_never_sent(self: PostgresParticipant, branch: Branch) -> Flow[None]:
@@ -593,7 +593,7 @@ BUGS: Final = Catalog(
     _bug(
         "any-log-may-abort",
         "Recovery presumes an abort although its decision log has never seen the transaction's coordinator.",
-        Patch(terms, "knows", _knows_unknown_terms),
+        Patch(enrollments, "knows", _knows_unknown_enrollments),
         issue="a former Quorate bug",
         faults=("empty_log", "die", "store_away"),
         options=_SLOW_RECOVERY,
@@ -601,7 +601,7 @@ BUGS: Final = Catalog(
     _bug(
         "old-log-may-abort",
         "Recovery checks the identity of its decision log, but not its history.",
-        Patch(terms, "knows", _knows_whole_terms),
+        Patch(enrollments, "knows", _knows_whole_enrollments),
         faults=("old_log", "sleep", "store_away"),
         without=("die",),
         options=_SLOW_RECOVERY,

@@ -14,12 +14,12 @@ NOW = 1_700_000_000.125
 @pytest.mark.parametrize("random", [0, 1, (1 << 80) - 1])
 @pytest.mark.parametrize("space", ["a", "shop", "a-b_c-0", "x" * gtids.SPACE_MAX])
 def test_gtid_encodes_space_and_deadline(space: str, random: int, timeout: float) -> None:
-    made = new(space, NOW, timeout, random, gtids.new_term(random))
+    made = new(space, NOW, timeout, random, gtids.new_enrollment(random))
     assert len(made.text) <= 64, "XA's limit"
     found = parse(made.text)
     assert found is not None
     assert (found, found.space, found.began, found.deadline) == (made, made.space, made.began, made.deadline)
-    assert found.term == made.term != ""
+    assert found.enrollment == made.enrollment != ""
     assert found.deadline == pytest.approx(NOW + timeout, abs=0.001)
 
 

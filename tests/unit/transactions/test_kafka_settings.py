@@ -90,7 +90,7 @@ def test_the_file_configures_the_participant(tmp_path: Path) -> None:
         'sasl_mechanism = "PLAIN"\nsasl_username = "shop"\nsasl_password_file = "events.password"',
     )
     assert isinstance(found, transactions.Kafka)
-    assert (found.name, found._timeout_ms, found._retain_bytes, found.slots.most) == ("events", 60_000, 0, 3)
+    assert (found.name, found._timeout_ms, found._retain_bytes, found.slots.capacity) == ("events", 60_000, 0, 3)
     assert SECRET not in repr(found) + repr(vars(found))
 
 

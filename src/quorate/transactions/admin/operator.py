@@ -4,7 +4,7 @@ An operator may abort an undecided transaction at any time, with the same compar
 first writer wins. An undecided transaction cannot be committed by hand: only the decision lists its participants, and
 one that has not prepared would lose its work. A stored decision is never changed.
 
-An orphan (``protocol.terms``) may have been decided in another log. The operator must find out how, and force it.
+An orphan (``protocol.enrollments``) may have been decided in another log. The operator must find out how, and force it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,12 +16,12 @@ from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.enrollments import OrphanCheck
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.incarnations import may_have_forgotten, why_doubtful
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
 from quorate.transactions.protocol.recovery import ROUNDS
-from quorate.transactions.protocol.terms import OrphanCheck
 from quorate.transactions.protocol.timings import DECISION_TIMEOUT, SWEEP_TIMEOUT
 
 if TYPE_CHECKING:

@@ -19,10 +19,10 @@ from quorate.transactions.protocol.flow import Done, Flow, Value, call
 
 
 class Semaphore:
-    """A semaphore with ``most`` permits."""
+    """A semaphore with ``capacity`` permits."""
 
-    def __init__(self, most: int) -> None:
-        self.most = most
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
         self._held = 0
         self._guard = threading.Lock()
         self._waiting: deque[_Waiter] = deque()
@@ -74,7 +74,7 @@ class Semaphore:
 
     def _is_available(self, count: int) -> bool:
         """Return True if the permits are available. A request for more than exist is granted when none is held."""
-        return self._held + count <= self.most or not self._held
+        return self._held + count <= self.capacity or not self._held
 
     def _next(self) -> None:
         granted: list[_Waiter] = []
@@ -92,8 +92,8 @@ class Semaphore:
 class Slots(Semaphore):
     """Limits this process's prepared transactions on one server. ``server`` identifies the server."""
 
-    def __init__(self, server: str, most: int) -> None:
-        super().__init__(most)
+    def __init__(self, server: str, capacity: int) -> None:
+        super().__init__(capacity)
         self.server = server
 
 

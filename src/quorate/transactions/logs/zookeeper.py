@@ -289,9 +289,9 @@ class ZooKeeperLog:
         while left and len(found) < limit:
             depth = left[-1].count("/")
             # Folders are listed one by one, because each may have many records.
-            most = min(limit - len(found), _WINDOW) if depth == deepest else 1
+            maximum = min(limit - len(found), _WINDOW) if depth == deepest else 1
             paths: list[str] = []
-            while left and len(paths) < most and left[-1].count("/") == depth:
+            while left and len(paths) < maximum and left[-1].count("/") == depth:
                 paths.append(left.pop())
             reads = [get(path) if depth == deepest else children(path) for path in paths]
             results = yield from self._synced("list settled", *reads)

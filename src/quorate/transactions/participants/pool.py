@@ -22,21 +22,21 @@ class Pool:
     Args:
         name: The participant's name.
         connect: Returns a new session, or raises ParticipantError. It may block or be a coroutine function.
-        most: The maximum number of sessions in use. Further flows wait in order.
-        limit: The setting behind ``most``, for error messages.
+        capacity: The maximum number of sessions in use. Further flows wait in order.
+        limit: The setting behind ``capacity``, for error messages.
         resets: True if applications use the sessions, and may leave settings, locks and temporary tables behind.
     """
 
     def __init__(
-        self, name: str, connect: Callable[[], Any], most: int = RECOVERY_MAX, limit: str = "", resets: bool = False
+        self, name: str, connect: Callable[[], Any], capacity: int = RECOVERY_MAX, limit: str = "", resets: bool = False
     ) -> None:
         self.name = name
-        self.most = most
+        self.capacity = capacity
         self._connect = connect
         self._blocks = not iscoroutinefunction(connect)
         self._limit = limit
         self._resets = resets
-        self._open = Semaphore(most)
+        self._open = Semaphore(capacity)
         self._idle: list[Session] = []
         self._closed = False
 
@@ -48,7 +48,7 @@ class Pool:
         try:
             yield from self._open.acquire(f"{self.name}: wait for a connection")
         except StepTimeoutError as error:
-            message = f"all {self._open.most} connections are in use" + (f" ({self._limit})" if self._limit else "")
+            message = f"all {self._open.capacity} connections are in use" + (f" ({self._limit})" if self._limit else "")
             raise StepTimeoutError(f"{message}, and none became free in time") from error
         try:
             while self._idle:

@@ -39,8 +39,8 @@ _slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary(
 """The slots by server, because all databases of a server share them."""
 
 
-def _slots_of(server: str, most: int) -> Slots:
-    created = Slots(server, most)
+def _slots_of(server: str, capacity: int) -> Slots:
+    created = Slots(server, capacity)
     return _slots.setdefault(server, created)
 
 

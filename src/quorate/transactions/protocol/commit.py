@@ -13,7 +13,7 @@ No error proves that its request had no effect. PostgreSQL, for example, can com
 
 Recovery relies on these rules:
 
-- The log knows a transaction (``terms``) before any branch is prepared.
+- The log knows a transaction (``enrollments``) before any branch is prepared.
 - COMMIT is durable in the log before a commit request is sent to any branch.
 - Once all votes are yes, only an ABORT that has won in the log justifies the rollback of a prepared branch.
 - A commit in one phase is reported as aborted only after its rollback has succeeded, or ``outcome`` says so.
@@ -41,10 +41,10 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, ReplicatedParticipant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
-from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.protocol.timings import (
     APPLY_TIMEOUT,
     DECISION_TIMEOUT,
@@ -102,7 +102,7 @@ def commit(
     by: str,
     attached_writes: Any = None,
     early: bool = False,
-    terms: Terms | None = None,
+    enrollments: Enrollments | None = None,
 ) -> Flow[CommitResult]:
     """Commit a transaction.
 
@@ -113,7 +113,7 @@ def commit(
         by: The coordinator's name, for the record.
         attached_writes: Writes to the log's own store that commit with the decision, or None.
         early: If true, return at the decision. The caller must then ``apply`` it.
-        terms: The coordinator's terms. They are needed if the id has one.
+        enrollments: The coordinator's enrollments. They are needed if the id has one.
 
     Raises:
         AbortedError: The transaction is rolled back.
@@ -126,7 +126,7 @@ def commit(
     if attached_writes is None and len(parts) == 1 and (yield from _can_decide(gtid, parts[0])):
         yield from _one_phase(gtid, parts[0], log, by)
         return CommitResult(None, parts, True)
-    voted_yes = yield from prepare(gtid, parts, log, by, terms)
+    voted_yes = yield from prepare(gtid, parts, log, by, enrollments)
     return (yield from commit_prepared(gtid, voted_yes, log, by, attached_writes, early))
 
 
@@ -305,15 +305,15 @@ def confirmed_outcome(part: EnlistedBranch) -> Flow[Outcome]:
 
 
 def prepare(
-    gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str, terms: Terms | None = None
+    gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str, enrollments: Enrollments | None = None
 ) -> Flow[list[EnlistedBranch]]:
     """Run the first phase, and return the branches that voted yes or will commit with the decision.
 
     If any branch does not agree, roll back all of them and raise AbortedError.
     """
     failure = None
-    if terms is not None and not terms.covers(gtid) and not all(part.reads for part in parts):
-        failure = yield from _extend_term(gtid, terms)
+    if enrollments is not None and not enrollments.covers(gtid) and not all(part.reads for part in parts):
+        failure = yield from _extend_enrollment(gtid, enrollments)
     if failure is not None or gtid.deadline <= (yield from now()):
         message = failure or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
@@ -349,13 +349,13 @@ def prepare(
     return staying
 
 
-def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str | None]:
+def _extend_enrollment(gtid: Gtid, enrollments: Enrollments) -> Flow[str | None]:
     """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or None."""
     pause = RETRY_BACKOFF / SECOND
     while True:
         try:
-            yield from terms.extend(gtid)
-        except TermLostError as error:
+            yield from enrollments.extend(gtid)
+        except EnrollmentLostError as error:
             return str(error)
         except Exception as error:
             if (yield from now()) + pause > gtid.deadline:
@@ -385,8 +385,8 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
                 yield from with_timeout(gtid.deadline - (yield from now()), waiting)
             except StepTimeoutError as error:
                 message = (
-                    f"{name}: the server's slots for prepared transactions ({slots.most}) are in use, and none came "
-                    "free in time"
+                    f"{name}: the server's slots for prepared transactions ({slots.capacity}) are in use, and none "
+                    "came free in time"
                 )
                 yield from abort_transaction(gtid, parts, log, by, message, parts)
                 raise AbortedError(gtid.text, message) from error

@@ -9,7 +9,7 @@ and then the records before it are deleted. A transaction that has no record and
 
 The log also has compare-and-set *registers*, for a participant whose server cannot store what recovery needs (Kafka).
 Registers are linearizable, belong to one space and one participant, and are never deleted. They also hold the log's
-identity and history (``terms``).
+identity and history (``enrollments``).
 """
 
 import re

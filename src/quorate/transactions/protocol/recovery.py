@@ -6,7 +6,7 @@ coordinator that resumes after a pause loses. Then the branch is fenced against 
 participant is queried again afterwards, because a slow prepare may have arrived in between.
 
 A missing record proves nothing if the log is not the transaction's own, or is an old copy. Such an *orphan* is reported
-and stays prepared (``terms``).
+and stays prepared (``enrollments``).
 
 Recovery also checks in the other direction. For every COMMIT, it queries the participants that are not known to have
 applied it, which detects a branch that a participant has lost. Before an ABORT is closed, it queries all participants,
@@ -27,6 +27,7 @@ from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import PAGE, TOO_LATE, DecisionLog
+from quorate.transactions.protocol.enrollments import UNKNOWN_ENROLLMENT, OrphanCheck
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import (
     Branch,
@@ -37,7 +38,6 @@ from quorate.transactions.protocol.participant import (
     Prepared,
 )
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
-from quorate.transactions.protocol.terms import UNKNOWN_TERM, OrphanCheck
 from quorate.transactions.protocol.timings import AHEAD_MAX, RESOLVED_RETENTION, RETENTION, SWEEP_TIMEOUT, UNKNOWN_AFTER
 
 ROUNDS = 3
@@ -438,10 +438,10 @@ def _forget(
         # A horizon in the future would abort every transaction until then.
         time = min(time, (yield from clock()))
     # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
-    partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_TERM]
+    partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_ENROLLMENT]
     before = min([time - keep, *partial])
     expired = [record for record in expired if record.gtid.deadline < before and not _kept_for_operators(record, time)]
-    foreign = {gtid for gtid, why in report.orphaned.items() if why == UNKNOWN_TERM}
+    foreign = {gtid for gtid, why in report.orphaned.items() if why == UNKNOWN_ENROLLMENT}
     expired = yield from incarnations.deletable(participants, log, expired, foreign, report.unreachable)
     old = [record.gtid for record in expired]
     horizon = 0.0

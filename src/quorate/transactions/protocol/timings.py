@@ -42,10 +42,10 @@ AHEAD_MAX: Final = 1 * MINUTE
 It counts as overdue, or it would stay prepared until that time.
 """
 
-# Terms
-TERM_EXTENSION: Final = 5 * SECOND
-"""The time that one write of a term covers."""
-TERM_IDLE_TIMEOUT: Final = 1 * HOUR
-"""The time after which an unused term is given up, because newer ones may have displaced it from its register."""
+# Enrollments
+ENROLLMENT_EXTENSION: Final = 5 * SECOND
+"""The time that one write of an enrollment covers."""
+ENROLLMENT_IDLE_TIMEOUT: Final = 1 * HOUR
+"""The time after which an unused enrollment is given up, because newer ones may have displaced it from its register."""
 QUERY_TIMEOUT: Final = 5 * SECOND
 """The time limit for asking the participants whether they have committed an undecided transaction."""

@@ -18,10 +18,10 @@ from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import decide
+from quorate.transactions.protocol.enrollments import knows
 from quorate.transactions.protocol.flow import Flow, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.terms import knows
 from quorate.transactions.protocol.timings import DECISION_TIMEOUT, SWEEP_TIMEOUT
 
 REASON = "decided by hand, through SQLAlchemy"

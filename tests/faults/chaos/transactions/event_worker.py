@@ -29,7 +29,7 @@ PARTITIONS = 3
 INPUT_RECORDS = 3
 Point = tuple[str, str, int]
 """The time ("before" or "after"), the name of a step, and the number of that step among those with its name, from 1."""
-_INCIDENTAL = ("connect", "wait for a connection", ": begin", "log: amend", "term's register")
+_INCIDENTAL = ("connect", "wait for a connection", ": begin", "log: amend", "enrollment's register")
 _LOOKUPS = ("FindCoordinator", "Metadata")
 
 

@@ -17,7 +17,7 @@ from quorate.transactions.participants.kv import Kv
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
 from quorate.transactions.participants.xa import XaParticipant
-from quorate.transactions.protocol import terms
+from quorate.transactions.protocol import enrollments
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke
 from quorate.transactions.protocol.participant import LogBackedParticipant, Participant
@@ -68,7 +68,7 @@ def _examine(checkup: Checkup, participant: Participant, timeout: float, prepare
 
 
 def _examine_log(checkup: Checkup, log: DecisionLog) -> Flow[None]:
-    yield from invoke("doctor log: read", log, log.read_register, terms.OWNER, "00")
+    yield from invoke("doctor log: read", log, log.read_register, enrollments.OWNER, "00")
     checkup.add("setup", OK, "it can be read")
     if isinstance(log, LocalLog):
         checkup.add("replication", WARNING, "it is a file, so all coordinators must run here, with a persistent disk")

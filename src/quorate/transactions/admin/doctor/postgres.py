@@ -127,7 +127,7 @@ def _check_pooler(checkup: Checkup, database: PostgresParticipant, pooled: bool,
         message = (
             "the second phase goes through a pooler, where transactions that wait for its locks can take all server "
             "connections; set direct to the server's own address, or give the pool "
-            f"{database.max_open + database.pool.most} server connections for each process"
+            f"{database.max_open + database.pool.capacity} server connections for each process"
         )
         checkup.add("pooler", WARNING, message)
     else:

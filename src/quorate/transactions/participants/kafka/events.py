@@ -165,9 +165,9 @@ def _topic(topic: object) -> str:
     return topic
 
 
-def _number(what: str, number: object, most: int) -> int:
-    if not isinstance(number, int) or isinstance(number, bool) or not 0 <= number <= most:
-        raise UsageError(f"{what} is {number!r}, expected an integer from 0 to {most}")
+def _number(what: str, number: object, maximum: int) -> int:
+    if not isinstance(number, int) or isinstance(number, bool) or not 0 <= number <= maximum:
+        raise UsageError(f"{what} is {number!r}, expected an integer from 0 to {maximum}")
     return int(number)
 
 

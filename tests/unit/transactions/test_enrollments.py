@@ -1,4 +1,4 @@
-"""Recovery against a decision log that is another one, or an old copy. See ``protocol.terms``."""
+"""Recovery against a decision log that is another one, or an old copy. See ``protocol.enrollments``."""
 
 from copy import deepcopy
 from itertools import count
@@ -12,13 +12,13 @@ from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.protocol import terms
+from quorate.transactions.protocol import enrollments
 from quorate.transactions.protocol.commit import EnlistedBranch, prepare
+from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.terms import TermLostError, Terms
-from quorate.transactions.protocol.timings import TERM_EXTENSION
+from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION
 from quorate.transactions.sqlalchemy import manual_recovery
 
 
@@ -29,18 +29,18 @@ class Scene:
         self.world = World()
         self.log = MemoryLog()
         self.participants = {name: Memory(Store(name, name == "b")) for name in "ab"}
-        self.lost: list[TermLostError] = []
+        self.lost: list[EnrollmentLostError] = []
         self._numbers = count()
         self.restart()
 
     def restart(self) -> None:
-        self.terms = Terms(self.log, self._numbers.__next__, self.lost.append)
+        self.enrollments = Enrollments(self.log, self._numbers.__next__, self.lost.append)
 
     def prepared(self) -> Gtid:
         time = self.world.time
-        gtid = new("unit", time, 5.0, next(self._numbers), self.terms.current(time))
+        gtid = new("unit", time, 5.0, next(self._numbers), self.enrollments.current(time))
         parts = [EnlistedBranch(Branch(gtid, name), one) for name, one in self.participants.items()]
-        self.world.run(prepare(gtid, parts, self.log, "me", self.terms))
+        self.world.run(prepare(gtid, parts, self.log, "me", self.enrollments))
         return gtid
 
     def state(self, gtid: Gtid) -> str:
@@ -74,7 +74,7 @@ def test_orphan_stays_prepared_until_it_is_forced(scene: Scene, old: bool, horiz
     wrong.horizon = horizon
     gtid = scene.prepared()
     scene.participants["a"].store.end_manually(gtid, "committed")
-    assert scene.sweep(wrong).orphaned == {gtid: terms.UNKNOWN_TERM}
+    assert scene.sweep(wrong).orphaned == {gtid: enrollments.UNKNOWN_ENROLLMENT}
     operator = Operator(scene.participants, wrong, "unit", "operator")
     with pytest.raises(UsageError, match="add --force"):
         scene.world.run(operator.abort(gtid, "x"))
@@ -140,13 +140,13 @@ def test_decision_during_the_query_is_followed(scene: Scene) -> None:
     assert scene.state(gtid) == "committed committed"
 
 
-def test_running_coordinator_notices_an_old_copy_and_does_not_extend_its_term(scene: Scene) -> None:
+def test_running_coordinator_notices_an_old_copy_and_does_not_extend_its_enrollment(scene: Scene) -> None:
     scene.prepared()
     snapshot = dict(scene.log.stored_registers)
-    scene.world.time += TERM_EXTENSION / SECOND
+    scene.world.time += ENROLLMENT_EXTENSION / SECOND
     forgotten = scene.prepared()
     scene.log.stored_registers = snapshot
-    scene.world.time += TERM_EXTENSION / SECOND
+    scene.world.time += ENROLLMENT_EXTENSION / SECOND
     with pytest.raises(AbortedError, match="restored from an old copy"):
         scene.prepared()
     scene.prepared()
@@ -164,44 +164,44 @@ def test_nothing_is_prepared_that_the_log_does_not_know(scene: Scene) -> None:
 def test_one_write_covers_many_transactions(scene: Scene) -> None:
     for _ in range(10):
         scene.prepared()
-        scene.world.time += TERM_EXTENSION / SECOND / 20
+        scene.world.time += ENROLLMENT_EXTENSION / SECOND / 20
     assert scene.log.calls == ["read register", "write register"]
 
 
 @pytest.mark.parametrize("step", [-8 * 86400.0, 8 * 86400.0])
-def test_step_of_the_clock_begins_a_new_term(scene: Scene, step: float) -> None:
+def test_step_of_the_clock_begins_a_new_enrollment(scene: Scene, step: float) -> None:
     first = scene.prepared()
     scene.world.time += step
-    assert scene.prepared().term != first.term
-    assert scene.world.run(terms.knows(scene.log, first))
+    assert scene.prepared().enrollment != first.enrollment
+    assert scene.world.run(enrollments.knows(scene.log, first))
 
 
-def test_register_keeps_its_latest_terms(scene: Scene) -> None:
+def test_register_keeps_its_latest_enrollments(scene: Scene) -> None:
     gtids = []
-    for _ in range(terms.TERMS_PER_REGISTER + 1):
+    for _ in range(enrollments.ENROLLMENTS_PER_REGISTER + 1):
         scene.restart()
         gtids.append(scene.prepared())
-    assert [gtid for gtid in gtids if not scene.world.run(terms.knows(scene.log, gtid))] == gtids[:1]
+    assert [gtid for gtid in gtids if not scene.world.run(enrollments.knows(scene.log, gtid))] == gtids[:1]
 
 
-def test_transaction_without_a_term_needs_no_register(scene: Scene) -> None:
+def test_transaction_without_an_enrollment_needs_no_register(scene: Scene) -> None:
     gtid = scene.world.gtid()
-    assert (scene.terms.covers(gtid), scene.world.run(terms.knows(scene.log, gtid))) == (True, True)
+    assert (scene.enrollments.covers(gtid), scene.world.run(enrollments.knows(scene.log, gtid))) == (True, True)
 
 
-def test_lost_term_covers_no_transaction_and_is_reported_once(scene: Scene) -> None:
+def test_lost_enrollment_covers_no_transaction_and_is_reported_once(scene: Scene) -> None:
     earlier = scene.prepared()
     scene.log.stored_registers.clear()
-    scene.world.time += TERM_EXTENSION / SECOND + 1
-    later = new("unit", scene.world.time, 5.0, 99, earlier.term)
+    scene.world.time += ENROLLMENT_EXTENSION / SECOND + 1
+    later = new("unit", scene.world.time, 5.0, 99, earlier.enrollment)
     for gtid in (later, earlier):
-        with pytest.raises(TermLostError):
-            scene.world.run(scene.terms.extend(gtid))
+        with pytest.raises(EnrollmentLostError):
+            scene.world.run(scene.enrollments.extend(gtid))
     assert len(scene.lost) == 1
 
 
 def test_invalid_register_is_an_error_that_names_it(scene: Scene) -> None:
     gtid = scene.prepared()
-    assert scene.log.write_register(terms.OWNER, gtid.term[:2], 1, b"[]")
-    with pytest.raises(RemoteProtocolError, match=f"the register {terms.OWNER}/{gtid.term[:2]} "):
-        scene.world.run(terms.knows(scene.log, gtid))
+    assert scene.log.write_register(enrollments.OWNER, gtid.enrollment[:2], 1, b"[]")
+    with pytest.raises(RemoteProtocolError, match=f"the register {enrollments.OWNER}/{gtid.enrollment[:2]} "):
+        scene.world.run(enrollments.knows(scene.log, gtid))
