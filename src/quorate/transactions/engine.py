@@ -778,7 +778,7 @@ class TransactionState:
             if not was_prepared:
                 # An unprepared branch ends at the latest when its connection closes.
                 yield from self._observed(abort_transaction(self.gtid, self.parts, decisions, by, reason, self.parts))
-            elif won := (yield from self._observed(abort_prepared(self.gtid, self.voted_yes, decisions, by, reason))):
+            elif won := (yield from self._observed(self._abort_prepared(reason))):
                 self.state = COMMITTED
                 raise UsageError(f"transaction {self.gtid} cannot be rolled back: {won.by} has committed it by hand")
             yield from self._end_readers()
@@ -791,6 +791,10 @@ class TransactionState:
             raise
         finally:
             self.let_go()
+
+    def _abort_prepared(self, reason: str) -> Flow[DecisionRecord | None]:
+        attached_writes = None if self.write_set is None else self.write_set.attached_writes()
+        return abort_prepared(self.gtid, self.voted_yes, self.engine.log, self.engine.by, reason, attached_writes)
 
     def enter(self) -> None:
         """Note that the application's ``with`` block begins."""

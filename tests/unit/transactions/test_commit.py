@@ -447,6 +447,17 @@ def test_one_phase_commit_is_not_sent_after_the_deadline() -> None:
     assert single.one.calls == ["rollback"]
 
 
+@pytest.mark.parametrize("late", [False, True])
+def test_forced_commit_does_not_pass_for_that_of_the_attached_writes(late: bool) -> None:
+    case = Case()
+    voted_yes = case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
+    case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in voted_yes], 0.0, "operator"))
+    case.world.time += 6.0 * late
+    with pytest.raises(HeuristicOutcomeError, match="decided to commit, but its write set rolled back"):
+        case.world.run(commit_prepared(case.gtid, voted_yes, case.log, "me", attached_writes=object()))
+    assert case.log.kept[case.gtid.text].waits_for_operator
+
+
 class Replicated(OnePhaseMemory, ReplicatedParticipant):
     """A participant whose commit is visible before its replica has it."""
 

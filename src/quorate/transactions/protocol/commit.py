@@ -55,6 +55,8 @@ from quorate.transactions.protocol.timings import (
 )
 
 _FORGOTTEN = "it was decided, and the decision is forgotten already"
+_WRITE_SET = "its write set"
+"""Stands for the attached writes among the heuristic outcomes. No participant can have this name."""
 
 
 class EnlistedBranch:
@@ -166,6 +168,7 @@ def commit_prepared(
         if stored.decision is Decision.ABORT:
             yield from _apply_abort(stored, voted_yes, log, by)
             raise AbortedError(gtid.text, f"aborted by {stored.by}: {stored.reason}")
+    yield from _check_own_commit(stored, last, attached_writes, log, by)
     if early:
         return CommitResult(stored, prepared, False)
     yield from apply(stored, prepared, log)
@@ -173,7 +176,7 @@ def commit_prepared(
 
 
 def abort_prepared(
-    gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str
+    gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, attached_writes: Any = None
 ) -> Flow[DecisionRecord | None]:
     """Abort a transaction after ``prepare``, instead of proposing its commit.
 
@@ -182,7 +185,7 @@ def abort_prepared(
 
     Raises:
         InDoubtError: The log does not respond, and the branches stay prepared.
-        HeuristicOutcomeError: A branch was committed outside the coordinator, or that COMMIT lacks a branch.
+        HeuristicOutcomeError: A branch was committed outside the coordinator, or that COMMIT lacks a branch or writes.
     """
     last, prepared = _split_last(voted_yes, log)
     if not prepared:
@@ -190,6 +193,7 @@ def abort_prepared(
         return None
     stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, (yield from now()) + DECISION_TIMEOUT / SECOND)
     if stored.decision is Decision.COMMIT:
+        yield from _check_own_commit(stored, last, attached_writes, log, by)
         return stored
     yield from _apply_abort(stored, voted_yes, log, by)
     return None
@@ -198,18 +202,26 @@ def abort_prepared(
 def _propose_abort(
     gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
 ) -> Flow[DecisionRecord]:
-    """Write ABORT, and return the decision that has won. Raises InDoubtError or HeuristicOutcomeError."""
-    last, prepared = _split_last(voted_yes, log)
-    branches = [part.branch for part in prepared]
+    """Write ABORT, and return the decision that has won. Raises InDoubtError."""
+    branches = [part.branch for part in _split_last(voted_yes, log)[1]]
     record = DecisionRecord(gtid, Decision.ABORT, branches, (yield from now()), by, reason, done=not branches)
     database = log.last_resource
-    stored = yield from decide(log, record, None if database is None else Branch(gtid, database.name), until)
-    if last and stored.decision is Decision.COMMIT and stored.by != by:
-        # The branch in the log's database commits only with its own coordinator's record.
+    return (yield from decide(log, record, None if database is None else Branch(gtid, database.name), until))
+
+
+def _check_own_commit(
+    stored: DecisionRecord, last: Sequence[EnlistedBranch], attached_writes: Any, log: DecisionLog, by: str
+) -> Flow[None]:
+    """Raise HeuristicOutcomeError if a COMMIT was forced by hand, and so lacks what commits only with our own record.
+
+    That is the branch in the log's database (``last``), or the writes to the log's store.
+    """
+    if stored.by == by or (not last and attached_writes is None):
+        return
+    if last:
         yield from abort(last)
-        others = {last[0].name: stored.heuristic.get(last[0].name, Outcome.ABORTED.value)}
-        yield from _raise_heuristic(stored, others, log)
-    return stored
+    name = last[0].name if last else _WRITE_SET
+    yield from _raise_heuristic(stored, {name: stored.heuristic.get(name, Outcome.ABORTED.value)}, log)
 
 
 def _apply_abort(stored: DecisionRecord, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
