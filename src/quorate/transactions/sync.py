@@ -422,8 +422,8 @@ class Transaction(BaseTransaction):
     def _check_django(self) -> None:
         """Roll back and raise AbortedError if Django has marked a connection for rollback."""
         for block in self._blocks:
-            if refusal := block.why_not():
-                why, cause = refusal
+            if objection := block.why_not():
+                why, cause = objection
                 self._roll_back()
                 raise AbortedError(self.gtid, why) from cause
 
