@@ -23,7 +23,7 @@ from quorate.errors import StorageError
 from quorate.transactions import Branch, Postgres
 from quorate.transactions.gtid import parse
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.protocol import terms
+from quorate.transactions.protocol import enrollments
 from quorate.transactions.sync import Coordinator
 
 __all__ = ["bank", "servers"]
@@ -58,7 +58,7 @@ class Application(TxnCli):
             coordinator.executor.run(coordinator.engine.participants[at].commit(Branch(gtid, at)))
         return text
 
-    def refuses(self, gtid: str, why: str = terms.UNKNOWN_TERM) -> None:
+    def refuses(self, gtid: str, why: str = enrollments.UNKNOWN_TERM) -> None:
         """Check that every command reports the transaction, and that none ends it."""
         until(lambda: {"gtid": gtid, "why": why} in self.json("sweep")[1]["orphaned"], "it is reported", 120.0, 0.2)
         status, out, _ = self.run("sweep")
@@ -111,7 +111,7 @@ def test_empty_volume_that_is_mounted_later(shop: Application, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("at", "why"),
     [
-        ("orders", terms.UNKNOWN_TERM),
+        ("orders", enrollments.UNKNOWN_TERM),
         pytest.param(
             "stock", "it is committed at stock, but this decision log has no decision", marks=pytest.mark.soak
         ),
@@ -132,7 +132,7 @@ def test_old_snapshot(shop: Application, at: str, why: str) -> None:
 def test_old_snapshot_under_a_running_coordinator(
     shop: Application, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(terms, "TERM_EXTENSION", 1 * MILLISECOND)
+    monkeypatch.setattr(enrollments, "ENROLLMENT_EXTENSION", 1 * MILLISECOND)
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
         shutil.copy(shop.log, tmp_path / "snapshot")
