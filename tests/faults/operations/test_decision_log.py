@@ -58,7 +58,7 @@ class Application(TxnCli):
             coordinator.executor.run(coordinator.engine.participants[at].commit(Branch(gtid, at)))
         return text
 
-    def refuses(self, gtid: str, why: str = enrollments.UNKNOWN_TERM) -> None:
+    def refuses(self, gtid: str, why: str = enrollments.UNKNOWN_ENROLLMENT) -> None:
         """Check that every command reports the transaction, and that none ends it."""
         until(lambda: {"gtid": gtid, "why": why} in self.json("sweep")[1]["orphaned"], "it is reported", 120.0, 0.2)
         status, out, _ = self.run("sweep")
@@ -111,7 +111,7 @@ def test_empty_volume_that_is_mounted_later(shop: Application, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("at", "why"),
     [
-        ("orders", enrollments.UNKNOWN_TERM),
+        ("orders", enrollments.UNKNOWN_ENROLLMENT),
         pytest.param(
             "stock", "it is committed at stock, but this decision log has no decision", marks=pytest.mark.soak
         ),
