@@ -127,7 +127,7 @@ class RegistryService(HostsService):
 
     def _remains(self) -> object:
         get = partial(self._request, self.leader.ports["http"], "GET")
-        paths = ["query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
+        paths = ["catalog/services", "query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
         nodes = {node["Node"] for node in get("/v1/catalog/nodes?consistent")}
         checks = {(check["Node"], check["CheckID"], check["Status"]) for check in get("/v1/health/state/any")}
         return nodes, checks, get(STATUS_PATH)["lock_delays"], [get(f"/v1/{path}") for path in paths]

@@ -182,6 +182,11 @@ def consul_check_of_a_member(cluster: Cluster, stack: ExitStack) -> None:
     client.catalog.register("node-1", "127.0.0.1", check={"CheckID": "disk", "Name": "disk"})
 
 
+@leftover(Registry(config={"service.name": "web"}))
+def consul_configured_service(cluster: Cluster, stack: ExitStack) -> None:
+    """The test leaves nothing, but the reset deregisters the service that the next test expects too."""
+
+
 @leftover(Sentinel())
 def redis_setting(cluster: Cluster, stack: ExitStack) -> None:
     with redis.Redis(*cluster.redis.hosts[0]) as client:
