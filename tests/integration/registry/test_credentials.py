@@ -1,4 +1,4 @@
-"""The bridge logs in to its ensemble with ``registry.credentials``. Curator clients can read what it publishes."""
+"""The bridge logs in to its ensemble with ``zookeeper.credentials``. Curator clients can read what it publishes."""
 
 import asyncio
 import json

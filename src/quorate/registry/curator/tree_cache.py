@@ -224,7 +224,7 @@ class TreeCache:
             elif reply.code == Code.NO_NODE:
                 round.nodes[path] = None
             elif reply.code == Code.NO_AUTH:
-                log.warning("access to %s is denied: expected registry.credentials that may read it", path)
+                log.warning("access to %s is denied: expected zookeeper.credentials that may read it", path)
             else:
                 log.warning("%s cannot be read: error %d", path, reply.code)
 
