@@ -14,7 +14,6 @@ from typing import Any, cast
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.database_log.log import DatabaseLog
@@ -52,7 +51,7 @@ from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.timings import AHEAD_MAX
+from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 

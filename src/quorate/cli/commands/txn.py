@@ -31,7 +31,6 @@ from quorate.cli import logs, output, running_cluster, tls, txn_format
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.protocol.decisions import GRACE
 from quorate.runtime.disk.secret_files import warn_of_passwords
 from quorate.transactions.admin.doctor.report import ERROR, WARNING, Finding
 from quorate.transactions.admin.operator import Operator
@@ -40,6 +39,7 @@ from quorate.transactions.config import Config, load
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.protocol.timings import GRACE
 from quorate.transactions.sync import Coordinator
 
 ENVIRONMENT = "QUORATE_TXN"

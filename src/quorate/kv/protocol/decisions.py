@@ -17,13 +17,10 @@ A record moves from ``d/`` to ``f/`` in one commit, and stays there until it is 
 it is under both. So a reader that tries ``d/`` and then ``f/`` cannot miss it.
 """
 
-from quorate.common.time_units import SECOND
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition
 
 ROOT = commands.RESERVED.decode()
-GRACE = 2 * SECOND
-"""The time after its deadline for which an undecided transaction is left alone, to allow for clock skew."""
 
 
 def prefix_of(space: str) -> str:

@@ -8,13 +8,13 @@ from collections.abc import Mapping
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
-from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, all_records
 from quorate.transactions.protocol.enrollments import knows
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import Listed, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.timings import GRACE
 
 REQUEST_TIMEOUT = 15 * SECOND
 """The time limit for one participant's list."""

@@ -22,7 +22,6 @@ from typing import NamedTuple
 
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol.decisions import GRACE
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
@@ -38,7 +37,14 @@ from quorate.transactions.protocol.participant import (
     Prepared,
 )
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
-from quorate.transactions.protocol.timings import AHEAD_MAX, RESOLVED_RETENTION, RETENTION, SWEEP_TIMEOUT, UNKNOWN_AFTER
+from quorate.transactions.protocol.timings import (
+    AHEAD_MAX,
+    GRACE,
+    RESOLVED_RETENTION,
+    RETENTION,
+    SWEEP_TIMEOUT,
+    UNKNOWN_AFTER,
+)
 
 ROUNDS = 3
 _FIRST_PAGE = 32

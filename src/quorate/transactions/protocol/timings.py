@@ -1,7 +1,6 @@
 """The timings of two-phase commit and of its recovery.
 
-The protocol prescribes none, so all values are our own. ``kv.protocol.decisions.GRACE`` belongs here too, but the store
-shares it.
+The protocol prescribes none, so all values are our own.
 """
 
 from typing import Final
@@ -26,6 +25,8 @@ See ``participants.xa.ALONE_RETENTION``.
 FENCE_TIMEOUT: Final = 5 * SECOND
 
 # Recovery
+GRACE: Final = 2 * SECOND
+"""The time after its deadline for which an undecided transaction is left alone, to allow for clock skew."""
 SWEEP_INTERVAL: Final = 10 * SECOND
 """The default of ``sweep_every``."""
 SWEEP_TIMEOUT: Final = 30 * SECOND

@@ -32,7 +32,7 @@ from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.kv_cluster import KvCluster
 
 from quorate.common.time_units import SECOND
-from quorate.kv.protocol.decisions import GRACE
+from quorate.transactions.protocol.timings import GRACE
 
 AT_ONCE = 4
 BATCH = 40
