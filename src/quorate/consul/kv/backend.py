@@ -1,19 +1,17 @@
 """Adapts the key-value store for Consul's endpoints: forwards writes, and runs blocking queries."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TypeVar
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import SECOND
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.responses import DEFAULT_DATACENTER
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
-from quorate.kv.protocol.commands import LOCKED, Condition, Write
-from quorate.kv.protocol.lock_wait import LockWait
-from quorate.kv.protocol.results import Locker, Result, unpack_result
+from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.watches import Watch
@@ -23,10 +21,6 @@ log = logging.getLogger(__name__)
 
 Value = TypeVar("Value")
 Callback = Callable[[Value | HttpError], None]
-_Attempt = Callable[[Callback[Result]], None]
-"""Runs a client's command once."""
-_LOCK_WAIT = 2 * SECOND
-"""The time that a write waits for transactions that lock its keys."""
 
 
 class KvBackend:
@@ -88,25 +82,30 @@ class KvBackend:
     def command(self, kind: int, body: bytes, callback: Callable[[Result | HttpError], None]) -> None:
         """Validate a command and send it to the leader. As in Consul, no write gets index 1."""
 
-        def attempt(one: Callback[Result]) -> None:
-            def advanced(result: Result | HttpError) -> None:
-                if isinstance(result, HttpError):
-                    one(result)
-                else:
-                    self._submit(kind, body, one)
-
-            if self.service.machine.store.revision:
-                self._submit(kind, body, one)
+        def advanced(result: Result | HttpError) -> None:
+            if isinstance(result, HttpError):
+                callback(result)
             else:
-                self._take_first_revision(advanced)
+                self._submit(kind, body, callback)
 
-        self._execute(kind, body, attempt, callback)
+        try:
+            check_command(kind, body)
+        except HttpError as error:
+            callback(error)
+            return
+        if self.service.machine.store.revision:
+            self._submit(kind, body, callback)
+        else:
+            self._take_first_revision(advanced)
 
     def read_sequence(self, body: bytes, callback: Callback[Result]) -> None:
         """Run a SEQUENCE without writes on this member's data, as a linearizable read."""
-        self._execute(commands.SEQUENCE, body, lambda one: self._read(body, one), callback)
+        try:
+            check_command(commands.SEQUENCE, body)
+        except HttpError as error:
+            callback(error)
+            return
 
-    def _read(self, body: bytes, callback: Callback[Result]) -> None:
         def reader() -> None:
             result: Result | HttpError
             try:
@@ -120,29 +119,6 @@ class KvBackend:
         self.service.barrier.wait(
             lambda fresh: self.server.backlog.run(reader) if fresh else callback(HttpError(500, NO_LEADER))
         )
-
-    def _execute(self, kind: int, body: bytes, attempt: _Attempt, callback: Callback[Result]) -> None:
-        """Validate a command, and repeat ``attempt`` while prepared transactions lock its keys."""
-        try:
-            check_command(kind, body)
-        except HttpError as error:
-            callback(error)
-            return
-        self._repeat(attempt, LockWait(_LOCK_WAIT / SECOND), self.env.now(), callback)
-
-    def _repeat(self, attempt: _Attempt, wait: LockWait, began: int, callback: Callback[Result]) -> None:
-        def on_result(result: Result | HttpError) -> None:
-            if isinstance(result, HttpError) or result.status != LOCKED:
-                callback(result)
-                return
-            now = self.env.now()
-            pause = wait.next_pause((now - began) / SECOND, result.lockers)
-            if pause is None:
-                callback(locked(result.lockers))
-            else:
-                self.env.call_at(now + int(pause * SECOND), lambda: self._repeat(attempt, wait, began, callback))
-
-        attempt(on_result)
 
     def keep_alive(self, lease: int, callback: Callback[bool]) -> None:
         """Renew a lease. ``callback`` receives whether it exists."""
@@ -160,12 +136,6 @@ def check_command(kind: int, body: bytes) -> None:
     if any(key.startswith(commands.RESERVED) for key in keys):
         reason = f"keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions"
         raise HttpError(403, f"Permission denied: {reason}")
-
-
-def locked(lockers: Sequence[Locker]) -> HttpError:
-    """Return the error for keys that prepared transactions lock."""
-    names = ", ".join(dict.fromkeys(locker.transaction for locker in lockers[:5]))
-    return HttpError(500, f"keys are locked by transaction {names}, which is not finished yet")
 
 
 def result_of(status: int, body: bytes) -> Result | HttpError:

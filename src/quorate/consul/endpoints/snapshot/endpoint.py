@@ -19,7 +19,7 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.responses import headers, respond_later
 from quorate.consul.http.router import Endpoint
-from quorate.consul.kv.backend import Callback, KvBackend, locked, result_of
+from quorate.consul.kv.backend import Callback, KvBackend, result_of
 from quorate.consul.rpc.agent_membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
 from quorate.consul.rpc.protocol import AGENT
 from quorate.kv.protocol import commands, wire
@@ -137,8 +137,8 @@ class SnapshotEndpoint:
             if isinstance(result, Result) and result.status == commands.OK:
                 return
             if isinstance(result, Result):
-                result = locked(result.lockers) if result.lockers else HttpError(500, commands.MESSAGES[result.status])
-            is_open = kind == commands.RESTORE and not str(result).startswith(("keys are locked", NO_LEADER))
+                result = HttpError(500, commands.MESSAGES[result.status])
+            is_open = kind == commands.RESTORE and not str(result).startswith(NO_LEADER)
             outcome = "the snapshot is restored completely or not at all" if is_open else "nothing was restored"
             raise HttpError(500, f"{outcome}: {result}")
 

@@ -13,7 +13,7 @@ from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode, of_kind
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import after_barrier
-from quorate.consul.kv.backend import Callback, KvBackend, locked
+from quorate.consul.kv.backend import Callback, KvBackend
 from quorate.consul.kv.settings import SIZE_DEFAULT
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.results import Result
@@ -113,8 +113,6 @@ class _Write:
             self._revision = result.revision
             if error:
                 callback(HttpError(500, error))
-            elif result.status == commands.LOCKED:
-                callback(locked(result.lockers))
             else:
                 # If the catalog's operations have failed, those on keys have not run, and have no results.
                 callback(result if attempt.result else Result(commands.CONFLICT, 0))
