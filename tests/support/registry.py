@@ -75,7 +75,7 @@ class Member:
     def hold_write(self) -> asyncio.Future[Callable[[], None]]:
         """Hold back the member's next command, and return a future for the function that sends it."""
         held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
-        forwarder = self.store.forwarder
+        forwarder = self.part.forwarder
 
         def holding(*arguments: Any) -> None:
             del forwarder.submit

@@ -6,16 +6,13 @@ is unknown, and the response to the client says so.
 While there is no leader, requests are held in the same way as reads in ``barrier``.
 """
 
-import json
 from collections.abc import Callable
-from typing import Any
 
 from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import BaseHandler, Connection, Environment
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.paxos.handshake import Keys, no_key
-from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.protocol import wire
 from quorate.kv.server.barrier import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.kv.server.service import KvService
 
@@ -40,16 +37,12 @@ class Forwarder:
         env: The environment.
         service: The store on this member.
         addresses: Returns the members' client addresses, by member id.
-        keys: Returns the cluster's keys.
     """
 
-    def __init__(
-        self, env: Environment, service: KvService, addresses: Callable[[], dict[int, str]], keys: Keys = no_key
-    ) -> None:
+    def __init__(self, env: Environment, service: KvService, addresses: Callable[[], dict[int, str]]) -> None:
         self._env = env
         self._service = service
         self._addresses = addresses
-        self._keys = keys
         self._channels: dict[str, _Channel] = {}
 
     def submit(self, command: bytes, callback: ResponseCallback) -> None:
@@ -110,7 +103,7 @@ class Forwarder:
             return
         channel = self._channels.get(address)
         if channel is None or channel.is_closed:
-            channel = self._channels[address] = _Channel(self._env, self._keys)
+            channel = self._channels[address] = _Channel(self._env)
             self._env.connect(*split_host_port(address), channel, _CONNECT_TIMEOUT)
         channel.request(op, body, callback, lambda: self._service.leader == leader)
 
@@ -122,10 +115,9 @@ class Forwarder:
 class _Channel(BaseHandler):
     """A connection to another member's client port. The number of open HTTP requests bounds its write queue."""
 
-    def __init__(self, env: Environment, keys: Keys) -> None:
+    def __init__(self, env: Environment) -> None:
         self.is_closed = False
         self._env = env
-        self._keys = keys
         self._greeted = False
         self._connection: Connection | None = None
         self._frames = wire.Frames(64 << 20)
@@ -170,14 +162,6 @@ class _Channel(BaseHandler):
         self._connection = connection
         connection.write(wire.request(0, wire.HELLO, wire.MAGIC + bytes((wire.VERSION,))))
 
-    def _begin(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Finish the handshake. ``hello`` is the response to HELLO."""
-        self._greeted = True
-        challenge = bytes.fromhex(hello.get("challenge", ""))
-        if challenge:
-            connection.write(wire.request(0, wire.PROVE, coordinator_auth.proof(self._keys()[0], challenge)))
-        self._flush()
-
     def received(self, data: bytes) -> None:
         for id_, status, body in self._frames.feed(data):
             if not self._greeted and self._connection is not None:
@@ -185,15 +169,11 @@ class _Channel(BaseHandler):
                     self.is_closed = True
                     self.close()
                     return
-                self._begin(self._connection, json.loads(body))
-            elif id_ == 0 and status == wire.REFUSED:
-                # Our proof was rejected. The next request opens a new channel with the current keys.
-                self.is_closed = True
+                self._greeted = True
+                self._flush()
             waiting = self._waiting.pop(id_, None)
             if waiting is not None:
                 waiting[0](wire.UNAVAILABLE if status in (wire.NOT_LEADER, wire.BUSY) else status, body)
-        if self.is_closed and not self._waiting:
-            self.close()
 
     def closed(self, reason: str) -> None:
         self.is_closed = True

@@ -21,6 +21,7 @@ from quorate.consul.kv.settings import ConsulSettings
 from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.settings import EurekaSettings, peer_of
+from quorate.kv.server.forwarder import Forwarder
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.node.store.process import StorePart
@@ -34,7 +35,7 @@ _CURATOR_PATH: Final = "/services"
 
 
 class RegistryPart:
-    """A server's member of the registry, with its endpoints. The constructor starts it.
+    """A server's registry, with its endpoints. The constructor starts it.
 
     Args:
         env: The process's environment.
@@ -54,10 +55,18 @@ class RegistryPart:
         access: AclResolver,
         backlog: Backlog,
     ) -> None:
-        def reachable() -> dict[str, str]:
-            return dict(filter(None, map(describe_member, store.linked_members())))
+        host = store.host
+        assert host is not None
 
-        keys = KvBackend(env, store.kv_server, store.forwarder, config.node_name, config.datacenter)
+        def reachable() -> dict[str, str]:
+            linked = [one for one in store.members() if one.sid == host.settings.sid or host.linked(one.sid)]
+            return dict(filter(None, map(describe_member, linked)))
+
+        def client_addresses() -> dict[int, str]:
+            return {one.sid: one.addresses["client"] for one in store.members() if "client" in one.addresses}
+
+        self.forwarder = Forwarder(store.members_env, store.kv_server.service, client_addresses)
+        keys = KvBackend(env, store.kv_server, self.forwarder, config.node_name, config.datacenter)
         registry = self.registry = Registry(
             env, keys.service, keys.forwarder, config.node_name, reachable, config.eureka.self_preservation
         )
@@ -92,6 +101,7 @@ class RegistryPart:
         return self._console(request) if request.path.startswith(ROOT) else not_found()
 
     def stop(self, stopped: Callable[[], None]) -> None:
+        self.forwarder.close()
         self._eureka.stop()
         self.registry.stop()
         if self._bridge is None:

@@ -16,7 +16,6 @@ from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
-from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
@@ -67,9 +66,9 @@ class StorePart:
         open_disk: OpenDisk | None = None,
     ) -> None:
         self._env = env
-        self._members_env = members_env
+        self.members_env = members_env
         self._config = config
-        self._disks: list[FileDisk | MemoryDisk] = []
+        self.disks: list[FileDisk | MemoryDisk] = []
         self._open_disk = open_disk or partial(FileDisk, loop=env.loop)
         self._backlog = backlog
         self._report_role = report_role
@@ -85,11 +84,11 @@ class StorePart:
     def _start(self) -> None:
         env, config = self._env, self._config
         # Two disks share the directory, so that snapshots do not delay the journal.
-        self._disks = [self._open_disk(config.data_dir), self._open_disk(config.data_dir)]
-        self._disks[0].lock()
-        journal, snapshots = self._disks
+        self.disks = [self._open_disk(config.data_dir), self._open_disk(config.data_dir)]
+        self.disks[0].lock()
+        journal, snapshots = self.disks
         self.host = Host(
-            self._members_env,
+            self.members_env,
             journal,
             snapshots,
             host_settings(config, self._keys),
@@ -97,16 +96,8 @@ class StorePart:
             self._fail,
             self._role_changed,
         )
-        service = self.kv_server.service
-        self.forwarder = Forwarder(self._members_env, service, self._client_addresses, self._keys)
         self.host.start()
-        env.advanced.append(service.age)
-        self.metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
-
-    def linked_members(self) -> list[PaxosMember]:
-        """Return this member and those to which it has a connection."""
-        assert self.host is not None
-        return [one for one in self._members() if one.sid == self._config.sid or self.host.linked(one.sid)]
+        env.advanced.append(self.kv_server.service.age)
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
         service = self.kv_server.service = KvService(env, replica, self._config.history, self.kv_server.flush)
@@ -121,7 +112,7 @@ class StorePart:
         else:
             self._report_role(ELECTING)
 
-    def _members(self) -> list[PaxosMember]:
+    def members(self) -> list[PaxosMember]:
         """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
         assert self.host is not None
         configured = {(member.sid, member.addresses[PEER]): member for member in self._config.members}
@@ -130,16 +121,12 @@ class StorePart:
 
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None
-        members = self._members()
+        members = self.members()
         return {
             "id": self._config.sid,
             "members": [{"id": member.sid, **member.addresses} for member in members],
             "ballot": self.host.group.peer.acceptor.promised,
         }
-
-    def _client_addresses(self) -> dict[int, str]:
-        members = self._members()
-        return {member.sid: member.addresses["client"] for member in members if "client" in member.addresses}
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)
@@ -149,9 +136,8 @@ class StorePart:
         if self.host is not None:
             self.host.stop()
             self.kv_server.close()
-            self.forwarder.close()
             self.kv_server.service.stop()
-        for disk in self._disks:
+        for disk in self.disks:
             disk.close()
 
 
@@ -173,6 +159,7 @@ class KvProcess:
         store = self._store = StorePart(env, tls.members, config, Backlog(env), env.report_role)
         assert store.host is not None
         self._administration = AdminApi(store.host)
+        self._metrics = Metrics(store.host, store.kv_server, store.disks[0].syncs, usage)
         hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         try:
             self._administer(self._administration)
@@ -191,7 +178,7 @@ class KvProcess:
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS:
             return self._administration.status(request)
-        return self._store.metrics(request) if request.path == PATH else not_found()
+        return self._metrics(request) if request.path == PATH else not_found()
 
     def _administer(self, administration: AdminApi) -> None:
         path = os.path.join(self._config.data_dir, SOCKET)
