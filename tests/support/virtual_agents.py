@@ -212,7 +212,7 @@ class Server(Host):
         host = paxos.Host(env, self.disk, self.disk, settings, service, self.world.world.report_violation)
         server.service = self.service
         env.listen("", _FORWARDING, server.accept)
-        store = KvBackend(env, server, Forwarder(env, self.service, lambda: clients), f"node-{self.sid}")
+        store = KvBackend(env, server, Forwarder(env, self.service, lambda: clients))
 
         def reachable() -> dict[str, str]:
             return {one.name: f"{one.address}:{PORT}" for one in servers if one is self or host.linked(one.sid)}

@@ -19,9 +19,12 @@ from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
+from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import Registry
 
 CLIENTS = 7002
+HTTP = 8500
 MEMBERS = (1, 2, 3)
 OPTIONS = {
     "members": len(MEMBERS),
@@ -66,6 +69,7 @@ class VirtualConsul:
         seed: the seed of the simulation.
         others: returns additional endpoints for each member.
         access: returns each member's ACLs.
+        join: whether the members enter the catalog, which is the first write of a cluster.
         options: simulation options that extend or override OPTIONS.
     """
 
@@ -74,15 +78,23 @@ class VirtualConsul:
         seed: int = 1,
         others: Callable[[Environment], dict[str, Endpoint]] = lambda env: {},
         access: Callable[[], AclResolver] = AclResolver,
+        join: bool = True,
         **options: int,
     ) -> None:
         self._others = others
         self._access = access
+        self._join = join
         self.world = World(seed, complete(seed, OPTIONS | options), keep_trace=False)
         self.routers: dict[int, Router] = {}
+        self.registries: dict[int, Registry] = {}
+        self.stores: dict[int, KvBackend] = {}
+        self.catalogs: dict[int, CatalogBackend] = {}
         for sid in MEMBERS:
             self.start(sid)
         self.until(lambda: self.world.leader() != 0, "a leader is elected")
+        registries = self.registries.values()
+        if join:
+            self.until(lambda: all(len(one.members.alive) == len(MEMBERS) for one in registries), "all join", 30)
 
     def __enter__(self) -> Self:
         return self
@@ -98,7 +110,7 @@ class VirtualConsul:
         self.world.enter(sid, self._serve, sid)
 
     def _serve(self, sid: int) -> None:
-        """Set up, inside the member's process, what ``node.store.process`` adds to the Paxos host."""
+        """Set up, inside the member's process, what ``node.consul.registry`` adds to the Paxos host."""
         incarnation = self.world.incarnations[sid]
         host = incarnation.host
         assert host is not None
@@ -110,13 +122,24 @@ class VirtualConsul:
         assert service is not None
         server.service = service
         env.listen("", CLIENTS, server.accept)
-        backend = KvBackend(env, server, Forwarder(env, service, lambda: clients), f"node-{sid}")
+        backend = KvBackend(env, server, Forwarder(env, service, lambda: clients))
         api = ConsulApi(backend, ConsulSettings(), self._catalog(sid, backend), self._access())
         api.endpoints |= self._others(env)
         self.routers[sid] = api.router
 
-    def _catalog(self, sid: int, store: KvBackend) -> CatalogBackend | None:
-        return None
+    def _catalog(self, sid: int, store: KvBackend) -> CatalogBackend:
+        env, host = store.env, self.world.incarnations[sid].host
+        assert host is not None
+        addresses = {one: f"{self.world.machines[one].address}:{HTTP}" for one in MEMBERS}
+
+        def reachable() -> dict[str, str]:
+            return {f"node-{one}": addresses[one] for one in MEMBERS if one == sid or host.linked(one)}
+
+        registry = self.registries[sid] = Registry(env, store.service, store.forwarder, f"node-{sid}", reachable)
+        self.stores[sid], self.catalogs[sid] = store, CatalogBackend(env, registry, Backlog(env))
+        if self._join:
+            registry.start()
+        return self.catalogs[sid]
 
     def cut_off(self, sid: int) -> None:
         """Partition the member from the others until the network is healed."""
@@ -180,4 +203,4 @@ class VirtualConsul:
         return exchange
 
     def session(self, sid: int, **fields: object) -> str:
-        return str(self.request(sid, "PUT", "/v1/session/create", fields).json["ID"])
+        return str(self.request(sid, "PUT", "/v1/session/create", {"Node": f"node-{sid}", **fields}).json["ID"])

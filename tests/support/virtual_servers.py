@@ -4,38 +4,9 @@ from typing import Any
 
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.kv.backend import KvBackend
-from quorate.net.backlog import Backlog
-from quorate.registry.registry import Registry
-
-HTTP = 8500
-
 
 class VirtualServers(VirtualConsul):
-    """A ``VirtualConsul`` whose members also run the registry."""
-
-    def __init__(self, **options: Any) -> None:
-        self.registries: dict[int, Registry] = {}
-        self.stores: dict[int, KvBackend] = {}
-        self.catalogs: dict[int, CatalogBackend] = {}
-        super().__init__(**options)
-        self.until(
-            lambda: all(len(one.members.alive) == len(MEMBERS) for one in self.registries.values()), "all join", 30
-        )
-
-    def _catalog(self, sid: int, store: KvBackend) -> CatalogBackend:
-        env, host = store.env, self.world.incarnations[sid].host
-        assert host is not None
-        addresses = {one: f"{self.world.machines[one].address}:{HTTP}" for one in MEMBERS}
-
-        def reachable() -> dict[str, str]:
-            return {f"node-{one}": addresses[one] for one in MEMBERS if one == sid or host.linked(one)}
-
-        registry = self.registries[sid] = Registry(env, store.service, store.forwarder, f"node-{sid}", reachable)
-        self.stores[sid], self.catalogs[sid] = store, CatalogBackend(env, registry, Backlog(env))
-        registry.start()
-        return self.catalogs[sid]
+    """A ``VirtualConsul`` with shortcuts for tests of the registry."""
 
     @property
     def leader(self) -> int:

@@ -83,7 +83,7 @@ class MemberProcess(store.HostIncarnation):
         server = KvServer(env, lambda: {"id": sid, "members": members})
         server.service = service
         env.listen("", _FORWARDING_PORT, server.accept)
-        keys = KvBackend(env, server, Forwarder(env, service, lambda: addresses), f"node-{sid}")
+        keys = KvBackend(env, server, Forwarder(env, service, lambda: addresses))
 
         def reachable() -> dict[str, str]:
             linked = [machine for one, machine in machines.items() if one == sid or host.linked(one)]

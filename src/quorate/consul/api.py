@@ -17,27 +17,24 @@ from quorate.consul.kv.settings import ConsulSettings
 
 
 class ConsulApi:
-    """The endpoints of the key-value store, and with ``catalog`` those of the registry.
+    """The endpoints of the key-value store and of the registry.
 
     Attributes:
         endpoints: By path. The owner may add to them before it first uses ``router``.
-        agents, dns: Only with ``catalog``.
-        tokens: None without ``catalog`` or without ACLs.
+        tokens: None without ACLs.
     """
 
     def __init__(
         self,
         store: KvBackend,
         settings: ConsulSettings,
-        catalog: CatalogBackend | None = None,
+        catalog: CatalogBackend,
         access: AclResolver = ACLS_DISABLED,
     ) -> None:
         self._store = store
         self._access = access
         self.tokens: TokenStore | None = None
         self.endpoints = static.endpoints(store.env, access) | store_routes.endpoints(store, settings, catalog)
-        if catalog is None:
-            return
         queries = QueryEndpoints(catalog, access)
         self.agents = AgentEndpoints(catalog, access)
         self.dns = DnsEndpoint(catalog, queries, access)

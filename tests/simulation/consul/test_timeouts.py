@@ -124,7 +124,7 @@ def test_leader_change_delays_requests_without_errors(store: VirtualConsul) -> N
         ("PUT", f"/v1/session/renew/{session}"),
         ("PUT", "/v1/session/create"),
     ]
-    exchanges = [store.send(one, method, target) for method, target in requests]
+    exchanges = [store.send(one, method, target, {"Node": f"node-{one}"}) for method, target in requests]
     stale = store.send(one, "GET", "/v1/kv/key?stale")
     assert stale.response is not None, "any member serves a stale read immediately"
     headers = dict(stale.response.headers)

@@ -18,11 +18,10 @@ def put(catalog: Catalog, record: Record) -> None:
         ("kv/key?", "kv/key"),
         ("kv/key?stale", "kv/key"),
         ("kv/?recurse", "kv/z"),
-        ("session/list?", "session/create"),
     ],
 )
 def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: str) -> None:
-    with VirtualConsul() as consul:
+    with VirtualConsul(join=False) as consul:
         index = consul.request(1, "GET", f"/v1/{query}").index
         parked = consul.send(2, "GET", f"/v1/{query}&index={index}")
         consul.advance(1)
@@ -42,7 +41,7 @@ def test_a_query_returns_as_soon_as_a_fresh_read_has_a_higher_index(query: str) 
             index = consul.request(1, "GET", f"/v1/{query}").index
             parked = consul.send(2, "GET", f"/v1/{query}&index={index}")
             consul.advance(0.1)
-            consul.request(3, write.split()[0], f"/v1/{write.split()[1]}")
+            assert consul.request(3, write.split()[0], f"/v1/{write.split()[1]}", {"Node": "node-3"}).status == 200
             consul.advance(0.5)
             fresh = consul.request(1, "GET", f"/v1/{query}").index
             assert fresh >= index
@@ -50,7 +49,7 @@ def test_a_query_returns_as_soon_as_a_fresh_read_has_a_higher_index(query: str) 
 
 
 def test_no_write_gets_the_index_of_an_empty_store() -> None:
-    with VirtualConsul() as consul:
+    with VirtualConsul(join=False) as consul:
         assert consul.request(1, "PUT", "/v1/kv/a").json is True
         assert consul.request(1, "PUT", "/v1/kv/a?cas=1").json is False
 

@@ -64,9 +64,9 @@ class _NewSession(NamedTuple):
 
 
 class SessionEndpoints:
-    """The session endpoints. Each may raise HttpError. Without a catalog, the only nodes are the store's members."""
+    """The session endpoints. Each may raise HttpError."""
 
-    def __init__(self, backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None) -> None:
+    def __init__(self, backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend) -> None:
         self._catalog = catalog
         self._warned = False
         self._backend = backend
@@ -77,13 +77,11 @@ class SessionEndpoints:
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/create``: grant a lease, and bind it to a node and its checks in one log entry."""
-        caller = self._backend.node if self._catalog is None else node_of_request(request)
+        caller = node_of_request(request)
         session = self._parse_session(request, caller)
         created = json_response({"ID": session.id})
-        if self._catalog is None:
-            return self._create_on_member(session, created)
         pending = Pending()
-        written = self._catalog.transact(partial(self._plan_creation, self._catalog, session, caller))
+        written = self._catalog.transact(partial(self._plan_creation, session, caller))
         written.attach(lambda response: pending.respond(created if response.status == 200 else response))
         return pending
 
@@ -110,11 +108,9 @@ class SessionEndpoints:
         id_, lease = new_session_id(self._backend.env)
         return _NewSession(id_, lease, node, ttl, _check_ids(meta), _grant_body(id_, lease, meta, ttl))
 
-    def _plan_creation(
-        self, catalog: CatalogBackend, session: _NewSession, caller: str, transaction: Transaction
-    ) -> None:
+    def _plan_creation(self, session: _NewSession, caller: str, transaction: Transaction) -> None:
         """Add the session to the transaction. Raises HttpError unless its node exists and no check is critical."""
-        node = catalog.node(session.node)
+        node = self._catalog.node(session.node)
         if node is None:
             raise HttpError(500, _MISSING_NODE)
         checks = session.checks
@@ -130,15 +126,6 @@ class SessionEndpoints:
             self._warn_unless_expiring(node.name, session.ttl, session.checks)
         transaction.bind_session(session.lease, node.name, checks)
         transaction.command = commands.GRANT_LEASE, session.grant
-
-    def _create_on_member(self, session: _NewSession, created: Response) -> Pending:
-        """Create a session in a store without a catalog, where it is only a lease."""
-        if session.node not in self._backend.members():
-            raise HttpError(500, _MISSING_NODE)
-        for check in session.checks:
-            if check != SERF_HEALTH:
-                raise _missing_check(check)
-        return respond_later(partial(self._backend.command, commands.GRANT_LEASE, session.grant), lambda _: created)
 
     def _warn_unless_expiring(self, node: str, ttl: int, checks: Sequence[str]) -> None:
         if not ttl and not self._warned and SERF_HEALTH in checks:

@@ -10,16 +10,14 @@ from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 
 
-def endpoints(
-    backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None = None
-) -> dict[str, Endpoint]:
-    """Return the endpoints by path. ``catalog`` is the registry that runs beside the store, if any."""
+def endpoints(backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend) -> dict[str, Endpoint]:
+    """Return the endpoints by path."""
     session = SessionEndpoints(backend, settings, catalog)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
         "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
         "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, catalog, value_max), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
-        "/v1/session/create": Endpoint("PUT", session.create, barrier=catalog is not None),
+        "/v1/session/create": Endpoint("PUT", session.create, barrier=True),
         "/v1/session/destroy/": Endpoint("PUT", session.destroy, barrier=True),
         "/v1/session/renew/": Endpoint("PUT", session.renew, barrier=True),
         "/v1/session/info/": Endpoint("GET", session.info),

@@ -24,26 +24,20 @@ Callback = Callable[[Value | HttpError], None]
 
 
 class KvBackend:
-    """The store as Consul's endpoints use it. ``node`` is this member's name."""
+    """The store as Consul's endpoints use it."""
 
     def __init__(
         self,
         env: Environment,
         server: KvServer,
         forwarder: Forwarder,
-        node: str,
         datacenter: str = DEFAULT_DATACENTER,
     ) -> None:
         self.datacenter = datacenter
         self.env = env
         self.server = server
-        self.node = node
         self.service = server.service
         self.forwarder = forwarder
-
-    def members(self) -> dict[str, dict[str, str]]:
-        """Return the members' addresses by Consul node name."""
-        return {f"node-{member['id']}": member for member in self.server.describe()["members"]}
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Like ``ReadBarrier.wait``, but first advance a new store to revision 1.

@@ -66,7 +66,7 @@ class RegistryPart:
             return {one.sid: one.addresses["client"] for one in store.members() if "client" in one.addresses}
 
         self.forwarder = Forwarder(store.members_env, store.kv_server.service, client_addresses)
-        keys = KvBackend(env, store.kv_server, self.forwarder, config.node_name, config.datacenter)
+        keys = KvBackend(env, store.kv_server, self.forwarder, config.datacenter)
         registry = self.registry = Registry(
             env, keys.service, keys.forwarder, config.node_name, reachable, config.eureka.self_preservation
         )

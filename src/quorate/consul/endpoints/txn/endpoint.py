@@ -14,7 +14,6 @@ from quorate.consul.http.go_json import Fields, decode, of_kind
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import after_barrier
 from quorate.consul.kv.backend import Callback, KvBackend
-from quorate.consul.kv.settings import SIZE_DEFAULT
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.results import Result
 from quorate.net.http.message import Pending, Request, Response
@@ -28,9 +27,9 @@ _READ_ONLY: Final = {"Index": 0, "LastContact": 0, "KnownLeader": True, "Consist
 
 
 class TxnEndpoint:
-    """Runs transactions on the store, and on the catalog if the node has one. ``value_max`` is in bytes."""
+    """Runs transactions on the store and on the catalog. ``value_max`` is in bytes."""
 
-    def __init__(self, store: KvBackend, catalog: CatalogBackend | None, value_max: int = SIZE_DEFAULT) -> None:
+    def __init__(self, store: KvBackend, catalog: CatalogBackend, value_max: int) -> None:
         self._store = store
         self._catalog = catalog
         self._value_max = value_max
@@ -41,7 +40,7 @@ class TxnEndpoint:
         store, catalog, authorizer = self._store, self._catalog, request.authorizer
         reads_only = all(one.verb == "get" for one in records) and all(one.reads_only for one in keys)
         respond = partial(_response, reads_only)
-        if catalog is None or not records:
+        if not records:
             return kv_txn.run(store, authorizer, keys, respond) if keys else respond([], [])
 
         def with_catalog(results: kv_txn.Results, errors: list[dict[str, Any]]) -> Response:
@@ -62,7 +61,7 @@ class TxnEndpoint:
             raise HttpError(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
         keys: list[kv_txn.KeyOperation] = []
         records: list[catalog_txn.CatalogOperation] = []
-        supported = ["KV", *(catalog_txn.KINDS if self._catalog else [])]
+        supported = ["KV", *catalog_txn.KINDS]
         for at, operation in enumerate(operations):
             where = f"{kv_txn.PARSE_FAILED}: operation {at}"
             parts = {name.lower(): part for name, part in of_kind(operation, where, dict).items() if part is not None}
