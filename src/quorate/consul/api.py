@@ -37,9 +37,8 @@ class ConsulApi:
         self.endpoints = static.endpoints(store.env, access) | store_routes.endpoints(store, settings, catalog)
         queries = QueryEndpoints(catalog, access)
         self.agents = AgentEndpoints(catalog, access)
-        self.dns = DnsEndpoint(catalog, queries, access)
         self.endpoints |= registry_routes.endpoints(catalog, queries) | SnapshotEndpoint(store, catalog).endpoints
-        self.endpoints |= self.agents.endpoints() | self.dns.endpoints()
+        self.endpoints |= self.agents.endpoints() | DnsEndpoint(catalog, queries).endpoints()
         if access.enabled:
             self.tokens = TokenStore(catalog, access)
             self.endpoints |= managed.endpoints(catalog, self.tokens)

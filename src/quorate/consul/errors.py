@@ -21,11 +21,3 @@ class HttpError(Exception):
     def response(self) -> Response:
         """Return the HTTP response for this error."""
         return Response(self.status, str(self).encode(errors="replace"))
-
-
-class NotFoundError(HttpError):
-    """A service, check or node is missing."""
-
-
-NOTHING_TO_DO: Final = (200, "")
-"""The arguments of ``NotFoundError`` for a deregistration, which is idempotent."""

@@ -17,6 +17,7 @@ from tests.support.consul_agents import Consul
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
+from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
 from quorate.consul.endpoints.store_routes import endpoints as store_endpoints
@@ -268,7 +269,10 @@ def test_token_permissions_match_consul(name: str, ours: Server, consul: Origina
 def test_no_endpoint_leaks_data_to_an_anonymous_client(ours: Server) -> None:
     """This also covers an endpoint that is added later without an ACL check."""
     stub = MagicMock()
-    paths = {**registry_endpoints(stub, QueryEndpoints(stub)), **store_endpoints(stub, ConsulSettings())}
+    paths = {
+        **registry_endpoints(stub, QueryEndpoints(stub, ACLS_DISABLED)),
+        **store_endpoints(stub, ConsulSettings(), stub),
+    }
     names = ("db", "dbx", "ext", "any", "db/a", "?recurse", "db-query/execute", "{query}", "{session}")
     leaks = {}
     for path, endpoint in paths.items():

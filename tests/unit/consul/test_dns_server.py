@@ -23,7 +23,7 @@ def test_responses_choose_among_all_healthy_instances_and_examine_few(monkeypatc
             }
             servers.put("catalog/register", {"Node": "a", "Address": "10.0.0.1", "Service": service, "Check": check})
         backend = servers.catalogs[1]
-        server, node_of = DnsServer(backend, QueryEndpoints(backend)), backend.node_of
+        server, node_of = DnsServer(backend, QueryEndpoints(backend, ACLS_DISABLED)), backend.node_of
         examined: list[Instance] = []
 
         def counted(instance: Instance) -> Node:

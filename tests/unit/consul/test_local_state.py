@@ -89,7 +89,7 @@ class Host:
         return instance
 
     def beat(self, status: str, output: str = "") -> None:
-        assert not self.write(self.state.heartbeat, None, "beat", status, output)
+        assert not self.write(self.state.heartbeat, "beat", status, output)
 
     def result(self, id_: str) -> tuple[str, str] | None:
         self.clock.go()
@@ -162,7 +162,7 @@ def test_a_restart_restores_checks_tokens_and_maintenance() -> None:
     host = Host()
     host.add(WEB, "web-token")
     host.write(host.state.add_check, None, Check("ssh", status=PASSING, kind=TCP, target="h:22", interval_ms=1000), "t")
-    host.write(host.state.set_maintenance, WEB, True, "upgrade", "")
+    host.write(host.state.set_maintenance, WEB, True, "upgrade")
     host.beat(WARNING, "slow")
     before = host.state.service("web")
     host.restart(down_ms=9000)
@@ -256,7 +256,7 @@ def test_a_nodes_check_needs_permission_to_replace_a_services_check() -> None:
     host = Host()
     host.add(WEB)
     node_only = Authorizer(rules=Rules(parse('node "a" { policy = "write" }'), False))
-    router = Router(agent_endpoints(host.clock, host.state), AclResolver({}, node_only))
+    router = Router(agent_endpoints(host.clock, host.state, 4096), AclResolver({}, node_only))
     response = router(Request("PUT", "/v1/agent/check/register", [], {}, b'{"Name": "beat", "TTL": "1s"}', ("", 0)))
     assert isinstance(response, Response)
     assert response.body == b"Permission denied: Missing service:write on web"
@@ -379,7 +379,7 @@ def test_additions_to_a_service_from_a_file_last_as_long_as_its_definition() -> 
     config = files({"Name": "web"})
     host = Host(config)
     host.write(host.state.add_check, WEB, HEARTBEAT, "")
-    host.write(host.state.set_maintenance, WEB, True, "upgrade", "")
+    host.write(host.state.set_maintenance, WEB, True, "upgrade")
     host.restart(config)
     assert [(one.reason, len(one.checks)) for one in host.state.services()] == [("upgrade", 1)]
     host.restart()

@@ -56,7 +56,9 @@ class Cluster:
             registry, env = node.registry, node.env
             backend = CatalogBackend(env, registry, Backlog(env))
             eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env), ACLS_DISABLED)
-            self._routes.append((Router(endpoints(backend, QueryEndpoints(backend)), barrier=registry.barrier), eureka))
+            self._routes.append(
+                (Router(endpoints(backend, QueryEndpoints(backend, ACLS_DISABLED)), barrier=registry.barrier), eureka)
+            )
         self.advance = self.world.advance
         self.until(lambda: self.nodes[0].bridge._ensemble.current)
 

@@ -5,7 +5,8 @@ from functools import partial
 from random import Random
 
 import pytest
-from tests.support.virtual_servers import HTTP, VirtualServers
+from tests.support.virtual_consul import HTTP
+from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.consul.endpoints.snapshot import archive

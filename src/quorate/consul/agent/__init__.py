@@ -8,8 +8,8 @@
     run the checks and watches;
 ``definitions``, ``reload``, ``tokens``, ``debug_config``
     the parts of the configuration that the agent applies, changes and shows;
-``agent_link``, ``interfaces``
-    connect the agent with the next two groups;
+``agent_link``
+    connects the agent with the next two groups;
 ``server_pool``, ``failover``
     heartbeats, the choice of a server, and requests with failover;
 ``syncer``, ``token_cache``, ``cached_reads``

@@ -11,19 +11,18 @@ from quorate.consul.agent.cached_reads import CACHED_PATHS, CachedReads
 from quorate.consul.agent.debug_config import debug_config
 from quorate.consul.agent.definitions import Definitions
 from quorate.consul.agent.health import LocalHealth
-from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.agent.journal import Journal
 from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.tokens import AgentTokens
 from quorate.consul.config.model import AgentConfig, Limits
-from quorate.consul.endpoints.agent.routes import Handler, agent_endpoints
-from quorate.consul.endpoints.agent.state import respond_when_done
-from quorate.consul.errors import OPTIONS_URL, NotFoundError
+from quorate.consul.endpoints.agent.routes import agent_endpoints
+from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, CONSOLE_PATH, EUREKA_BODY_MAX, EUREKA_PATH, SNAPSHOT_PATH
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.rpc.protocol import TOKEN_HEADER
+from quorate.net.http import message
 from quorate.net.http.message import OversizeHandler, Pending, Request, Response
 from quorate.registry.health.checks import RunScript, Secured
 
@@ -71,9 +70,8 @@ class LocalAgent:
         self.state.restore(*definitions)
         journal.put("link/secret", secret)
         journal.commit(lambda error: None)
-        durable = partial(_commit_if_not_found, journal)
         own = {
-            **agent_endpoints(env, self.state, write=durable, output_max=config.check_output_max_size),
+            **agent_endpoints(env, self.state, config.check_output_max_size),
             "/v1/agent/self": Endpoint("GET", self._describe),
             "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
         }
@@ -87,7 +85,7 @@ class LocalAgent:
         self.server_stats: Callable[[], dict[str, str]] = dict
         """Returns a server's additions to ``Stats.consul`` in ``/v1/agent/self``."""
 
-    def start(self, server: Upstream | None = None) -> None:
+    def start(self, server: message.Router | None = None) -> None:
         """Join the cluster. A server's agent passes ``server``, the router of the agent port in its process."""
         if server is None:
             self.link.start(self._known_servers)
@@ -173,21 +171,7 @@ class LocalAgent:
         )
 
 
-def _commit_if_not_found(journal: Journal, handler: Handler) -> Handler:
-    """Wrap a handler so that a deregistration that finds nothing waits until an earlier removal is durable."""
-
-    def handle(request: Request, rest: str) -> Response | Pending:
-        try:
-            return handler(request, rest)
-        except NotFoundError as error:
-            if error.status != 200:
-                raise
-            return respond_when_done(journal.commit)
-
-    return handle
-
-
-def _body_limits(limits: Limits, forward: Upstream) -> Router:
+def _body_limits(limits: Limits, forward: message.Router) -> Router:
     """Return the routes with their own size limits. As in Consul, the agent that a client calls applies them."""
     value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))

@@ -11,8 +11,8 @@ from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.failover import Failover
-from quorate.consul.agent.interfaces import SyncSource, Upstream
 from quorate.consul.agent.server_pool import LOCAL, ServerPool
+from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.syncer import Syncer
 from quorate.consul.agent.token_cache import TokenCache
 from quorate.consul.config import AgentConfig
@@ -26,7 +26,7 @@ from quorate.consul.rpc.authentication import with_key
 from quorate.consul.rpc.member import ALIVE, AgentMember
 from quorate.consul.rpc.protocol import TOKEN_HEADER
 from quorate.consul.rpc.transport import LocalTransport
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response, Router
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class AgentLink:
         self,
         env: Environment,
         config: AgentConfig,
-        state: SyncSource,
+        state: LocalState,
         secret: str,
         save: Callable[[dict[str, Any]], None],
         end: Callable[[int], None],
@@ -76,7 +76,7 @@ class AgentLink:
         self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
         self._hold = int(config.rpc_hold_timeout * 1000) * MILLISECOND
         self._failover = Failover(env, self.pool, self._hold)
-        self._upstream: Upstream = self._failover
+        self._upstream: Router = self._failover
         self.syncer = Syncer(env, config, state, self.pool, self._failover, secret)
         self.access = TokenCache(env, config, self.pool, self._failover)
         self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
@@ -113,7 +113,7 @@ class AgentLink:
 
             self._env.call_at(self._env.now() + timeout, expired)
 
-    def start_local(self, router: Upstream) -> None:
+    def start_local(self, router: Router) -> None:
         """Start a server's own agent. ``router`` is that of the server's agent port."""
         self._upstream = router
         self.pool.start_local(LocalTransport(self._env, router))

@@ -10,10 +10,9 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.agent.state import NODE, LocalState, Record
 from quorate.consul.catalog.json import checks_of
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response, Router
 from quorate.registry.health.checks import OUTPUT_MAX
 from quorate.registry.state.records import ALIAS, CRITICAL, PASSING, WARNING, Check
 
@@ -40,7 +39,7 @@ class _Target(NamedTuple):
 class AliasChecks:
     """Runs the alias checks in ``state``, which must still be empty."""
 
-    def __init__(self, env: Environment, state: LocalState, upstream: Upstream) -> None:
+    def __init__(self, env: Environment, state: LocalState, upstream: Router) -> None:
         self._env = env
         self._state = state
         self._upstream = upstream
@@ -105,7 +104,7 @@ def _aliases(record: Record | None) -> dict[str, _Target]:
 class _CatalogWatch:
     """Follows the checks of a node in the catalog, with the token that registered the alias."""
 
-    def __init__(self, env: Environment, state: LocalState, upstream: Upstream, id_: str, target: _Target) -> None:
+    def __init__(self, env: Environment, state: LocalState, upstream: Router, id_: str, target: _Target) -> None:
         self._env = env
         self._state = state
         self._upstream = upstream

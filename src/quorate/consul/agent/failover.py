@@ -43,7 +43,7 @@ class _Call:
 
 
 class Failover:
-    """The ``Upstream`` of a client agent. A request waits until the servers have been missing for ``hold`` ns."""
+    """Sends a client's requests. Each waits until the servers have been missing for ``hold`` ns."""
 
     def __init__(self, env: Environment, pool: ServerPool, hold: int) -> None:
         self._env = env

@@ -17,10 +17,9 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
-from quorate.consul.agent.journal import Journal
+from quorate.consul.agent.journal import Done, Journal
 from quorate.consul.catalog.definitions import check_scripts_allowed
 from quorate.consul.config.model import AgentConfig
-from quorate.consul.endpoints.agent.state import CheckLocation, Done
 from quorate.consul.rpc.protocol import for_catalog
 from quorate.errors import ConfigError
 from quorate.registry.health.deadlines import Deadlines
@@ -50,6 +49,13 @@ RecordListener = Callable[[str, Record | None, Record | None], None]
 """Receives a service's ID or ``NODE``, and the record before and after a change. It must not change the state."""
 
 
+class CheckLocation(NamedTuple):
+    """A check and its service, which is None for a node check."""
+
+    instance: Instance | None
+    check: Check
+
+
 class ServiceDefinition(NamedTuple):
     """A service from a configuration file. ``source`` is its place in the files."""
 
@@ -73,7 +79,13 @@ class _Origin(NamedTuple):
 
 
 class LocalState:
-    """The ``AgentState`` of an agent. The cost of a change does not depend on the number of services.
+    """One node's services and checks. The cost of a change does not depend on the number of services.
+
+    Service IDs are unique on the node, and so are check IDs. Records are replaced, never modified.
+
+    In the writes over HTTP, an ``instance`` of None stands for the node. ``token`` is the request's ACL token, or
+    empty, with which the agent writes the record to the catalog. ``done`` receives an empty string once the write is
+    durable, or else the text of a 500 response. Removals are idempotent.
 
     Attributes:
         listeners: They receive the service's ID, or ``NODE``, after each change, including a check's status or output.
@@ -146,14 +158,18 @@ class LocalState:
         self._watches[changed] = None
         return lambda: self._watches.pop(changed, None)
 
-    # ---- writes over HTTP, which ``AgentState`` describes
+    # ---- writes over HTTP
 
     def validate_checks(self, checks: Sequence[Check]) -> None:
         """Raise HttpError for a script check, unless ``enable_script_checks`` is set."""
         check_scripts_allowed(checks, self._config.enable_script_checks)
 
     def add_service(self, instance: Instance, keep_checks: bool, token: str, done: Done) -> None:
-        """Add or replace a service, unless it is too large for the catalog."""
+        """Add or replace a service, unless it is too large for the catalog. Its maintenance mode is kept.
+
+        A check with an empty status keeps its status and output, and is critical if it is new. A node check with the
+        ID of one of the checks is removed. With ``keep_checks``, existing checks that ``instance`` lacks are kept.
+        """
         before = self._services.get(instance.id) if keep_checks else None
         if error := _size_error(instance, before.checks if before else ()):
             done(error)
@@ -168,26 +184,29 @@ class LocalState:
         log.debug("deregistered service %r", instance.id)
         self._acknowledge(done)
 
-    def set_maintenance(self, instance: Instance, enable: bool, reason: str, token: str, done: Done) -> None:
+    def set_maintenance(self, instance: Instance, enable: bool, reason: str, done: Done) -> None:
         """Set or clear a service's maintenance mode."""
         self._set_maintenance(instance.id, reason if enable else None)
         log.info("service %r %s maintenance mode", instance.id, "entered" if enable else "left")
         self._acknowledge(done)
 
     def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
-        """Add or replace a check, unless that makes it or its service too large for the catalog."""
+        """Add or replace a check, unless that makes it or its service too large for the catalog.
+
+        A replaced check keeps its status and output. The node's maintenance mode is a check without a kind.
+        """
         if error := _size_error((instance or Node("")).with_check(check), ()):
             done(error)
             return
         self._add_check(NODE if instance is None else instance.id, check, _Origin(token, from_file=False))
         self._acknowledge(done)
 
-    def remove_check(self, instance: Instance | None, id_: str, done: Done) -> None:
+    def remove_check(self, id_: str, done: Done) -> None:
         """Remove a check."""
         self._remove_check(id_)
         self._acknowledge(done)
 
-    def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
+    def heartbeat(self, id_: str, status: str, output: str, done: Done) -> None:
         """Set a TTL check's status and output, and restart its TTL. If neither changes, ``done`` waits for nothing."""
         found = self.locate_check(id_)
         if found is None:
@@ -203,6 +222,10 @@ class LocalState:
             self._journal.commit(done)
         else:
             done("")
+
+    def commit(self, done: Done) -> None:
+        """Wait until all earlier changes are durable, such as the removal of what a deregistration does not find."""
+        self._journal.commit(done)
 
     def _acknowledge(self, done: Done) -> None:
         """Call ``done`` once the change is durable and the syncer has tried to send it. The two run concurrently."""

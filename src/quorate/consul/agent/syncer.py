@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.failover import NO_SERVERS, Failover
-from quorate.consul.agent.interfaces import SyncSource
 from quorate.consul.agent.server_pool import ServerPool
+from quorate.consul.agent.state import LocalState
 from quorate.consul.config import AgentConfig
 from quorate.consul.rpc import protocol
 from quorate.consul.rpc.protocol import NODE_ITEM, Item, Record, digest, for_catalog, node_items, overrides_tags
@@ -51,7 +51,7 @@ class Syncer:
         self,
         env: Environment,
         config: AgentConfig,
-        state: SyncSource,
+        state: LocalState,
         pool: ServerPool,
         failover: Failover,
         secret: str,

@@ -10,9 +10,8 @@ from typing import Any, Final
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.config.model import WatchConfig
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response, Router
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +25,7 @@ _KEY_TYPES: Final = ("key", "keyprefix")
 class Watches:
     """The running watches. ``route`` is the agent's HTTP API."""
 
-    def __init__(self, env: Environment, route: Upstream, invoke: Invoke) -> None:
+    def __init__(self, env: Environment, route: Router, invoke: Invoke) -> None:
         self._env = env
         self._route = route
         self._invoke = invoke
@@ -53,7 +52,7 @@ class Watches:
 class _Watch:
     """One watch. It sends no query while its handler runs, so the handler skips to the latest result."""
 
-    def __init__(self, env: Environment, route: Upstream, invoke: Invoke, config: WatchConfig) -> None:
+    def __init__(self, env: Environment, route: Router, invoke: Invoke, config: WatchConfig) -> None:
         self.config = config
         self._env = env
         self._route = route

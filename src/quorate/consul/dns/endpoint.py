@@ -1,14 +1,12 @@
-"""The catalog's side of DNS: the endpoint for agents, and the ``LookUp`` of a registry member's own port."""
+"""The catalog's side of DNS: the endpoint to which agents send queries."""
 
 import json
-from collections.abc import Callable
 from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 from quorate.common.toml import Table
-from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, LookupResult, pack_frames, unpack_frames
+from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, pack_frames, unpack_frames
 from quorate.consul.dns.settings import DnsSettings, load
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -24,10 +22,9 @@ if TYPE_CHECKING:
 class DnsEndpoint:
     """Serves DNS queries from this member's catalog. It imports dnspython at the first one."""
 
-    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints, access: AclResolver) -> None:
+    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints) -> None:
         self._backend = backend
         self._queries = queries
-        self._access = access
 
     @cached_property
     def _server(self) -> "DnsServer":
@@ -38,10 +35,6 @@ class DnsEndpoint:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path."""
         return {PATH: Endpoint("POST", self._handle, BODY_MAX, barrier=False)}
-
-    def look_up(self, settings: DnsSettings, lookup: Lookup, done: Callable[[LookupResult | None], None]) -> None:
-        """Look a name up with the permissions of a client without a token."""
-        done(self._server.look_up(settings, lookup, self._access.anonymous))
 
     def _handle(self, request: Request, rest: str) -> Response:
         if not self._backend.registry.loaded:

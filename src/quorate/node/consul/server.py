@@ -176,7 +176,7 @@ class ServerPart:
         self._phase = phase
 
     def route(self, request: Request) -> Response | Pending:
-        """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
+        """Handle a request of the HTTP API. This serves the local agent and the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
         if self._registry is None or self._phase not in _SERVING:

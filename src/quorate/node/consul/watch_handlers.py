@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorate.common.time_units import SECOND
-from quorate.consul.agent.interfaces import Upstream
 from quorate.consul.agent.watches import Watches
 from quorate.consul.config.model import HttpHandler, WatchConfig
+from quorate.net.http.message import Router
 from quorate.registry.health.http import HttpCheck
 from quorate.registry.state.records import PASSING
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -23,7 +23,7 @@ _OUTPUT_MAX: Final = 4096
 class WatchHandlers:
     """An agent's watches with their handlers. ``route`` is the agent's HTTP API."""
 
-    def __init__(self, env: AsyncioEnvironment, route: Upstream) -> None:
+    def __init__(self, env: AsyncioEnvironment, route: Router) -> None:
         self._env = env
         self._watches = Watches(env, route, self._invoke)
         self._running: set[Script | HttpCheck] = set()

@@ -1,4 +1,4 @@
-"""A DNS port on UDP and TCP, for a registry member or an agent."""
+"""An agent's DNS port, on UDP and TCP."""
 
 from collections.abc import Callable
 from functools import partial

@@ -3,12 +3,13 @@
 from functools import partial
 
 from quorate.consul.acl.resolver import token_of
+from quorate.consul.agent.state import LocalState
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.definitions import STATUSES, decode_definition, parse_agent_check
 from quorate.consul.catalog.json import JsonObject, check_json, checks_of
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import AgentState, require_check_ids, require_write, respond_when_done
-from quorate.consul.errors import DECODE_FAILED, NOTHING_TO_DO, HttpError, NotFoundError
+from quorate.consul.endpoints.agent.state import require_check_ids, require_write, respond_when_done
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.net.http.message import Pending, Request, Response
@@ -18,7 +19,7 @@ from quorate.registry.state.records import CRITICAL, PASSING, TTL, WARNING
 class CheckEndpoints:
     """The agent's check endpoints. Each may raise HttpError."""
 
-    def __init__(self, state: AgentState, output_max: int) -> None:
+    def __init__(self, state: LocalState, output_max: int) -> None:
         self._output_max = output_max
         self._state = state
 
@@ -45,7 +46,7 @@ class CheckEndpoints:
         state.validate_checks([check])
         instance = state.service(service) if service else None
         if service and instance is None:
-            raise NotFoundError(500, f'ServiceID "{service}" does not exist')
+            raise HttpError(500, f'ServiceID "{service}" does not exist')
         require_write(request.authorizer, state, instance)
         require_check_ids(request.authorizer, state, [check])
         return respond_when_done(partial(state.add_check, instance, check, token_of(request)))
@@ -57,9 +58,9 @@ class CheckEndpoints:
         state = self._state
         found = state.locate_check(rest)
         if found is None:
-            raise NotFoundError(*NOTHING_TO_DO)
+            return respond_when_done(state.commit)
         require_write(request.authorizer, state, found.instance)
-        return respond_when_done(partial(state.remove_check, found.instance, rest))
+        return respond_when_done(partial(state.remove_check, rest))
 
     # ---- heartbeats
 
@@ -90,9 +91,9 @@ class CheckEndpoints:
         if found is not None:
             require_write(request.authorizer, state, found.instance)
         if found is None or found.check.kind != TTL:
-            raise NotFoundError(500, f'CheckID "{id_}" does not have associated TTL')
+            raise HttpError(500, f'CheckID "{id_}" does not have associated TTL')
         output = _truncate(output, min(found.check.definition.get("output_max", self._output_max), self._output_max))
-        return respond_when_done(partial(state.heartbeat, found.instance, found.check.id, status, output))
+        return respond_when_done(partial(state.heartbeat, found.check.id, status, output))
 
 
 def _truncate(output: str, limit: int) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import Authorizer, denied, token_of
+from quorate.consul.agent.state import LocalState
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.definitions import decode_definition, parse_service
 from quorate.consul.catalog.json import (
@@ -21,8 +22,8 @@ from quorate.consul.catalog.json import (
     checks_of,
 )
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import AgentState, require_check_ids, respond_when_done
-from quorate.consul.errors import NOTHING_TO_DO, HttpError, NotFoundError
+from quorate.consul.endpoints.agent.state import require_check_ids, respond_when_done
+from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.consul.http.responses import JSON, json_response, mark_filtered
@@ -45,7 +46,7 @@ _OLD_DEFINITION = {
 class ServiceEndpoints:
     """The agent's service endpoints. Each may raise HttpError."""
 
-    def __init__(self, env: Environment, state: AgentState) -> None:
+    def __init__(self, env: Environment, state: LocalState) -> None:
         self._env = env
         self._state = state
 
@@ -75,7 +76,7 @@ class ServiceEndpoints:
         state = self._state
         found = state.service(rest)
         if found is None:
-            raise NotFoundError(*NOTHING_TO_DO)
+            return respond_when_done(state.commit)
         request.authorizer.require_write("service", found.service)
         return respond_when_done(partial(state.remove_service, found))
 
@@ -86,17 +87,17 @@ class ServiceEndpoints:
         state, enable = self._state, _enable(request)
         found = state.service(rest)
         if found is None:
-            raise NotFoundError(404, f'No service registered with ID "{rest}"')
+            raise HttpError(404, f'No service registered with ID "{rest}"')
         request.authorizer.require_write("service", found.service)
         reason = request.argument("reason") or SERVICE_NO_REASON
-        return respond_when_done(partial(state.set_maintenance, found, enable, reason, token_of(request)))
+        return respond_when_done(partial(state.set_maintenance, found, enable, reason))
 
     def node_maintenance(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/maintenance``."""
         state, enable = self._state, _enable(request)
         request.authorizer.require("node", state.node().name, write=True)
         if not enable:
-            return respond_when_done(partial(state.remove_check, None, NODE_MAINTENANCE))
+            return respond_when_done(partial(state.remove_check, NODE_MAINTENANCE))
         notes = request.argument("reason") or NODE_NO_REASON
         check = Check(
             NODE_MAINTENANCE, "Node Maintenance Mode", CRITICAL, notes=notes, definition={"type": "maintenance"}
@@ -198,7 +199,7 @@ def _enable(request: Request) -> bool:
 
 
 class _ServiceQuery(BlockingQuery):
-    def __init__(self, env: Environment, state: AgentState, request: Request, id_: str) -> None:
+    def __init__(self, env: Environment, state: LocalState, request: Request, id_: str) -> None:
         known = request.argument("hash") or ""
         query = [pair for pair in request.query if pair[0] != "index"]
         if known:
@@ -217,7 +218,7 @@ class _ServiceQuery(BlockingQuery):
             self._cancel = None
 
 
-def _find_service(state: AgentState, authorizer: Authorizer, id_: str, known: str) -> QueryResult:
+def _find_service(state: LocalState, authorizer: Authorizer, id_: str, known: str) -> QueryResult:
     """Return the service, with an index that keeps the query blocked while the hash is unchanged."""
     found = state.service(id_)
     if found is None:

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from quorate.common.go_duration import parse_duration
 from quorate.common.time_units import MILLISECOND
-from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
+from quorate.consul.acl.resolver import HIDDEN, AclResolver, Authorizer, denied
 from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list, read_tables
@@ -56,7 +56,7 @@ _TEMPLATE_FIELDS: Final = ("type", "regexp", "removeemptytags")
 class QueryEndpoints:
     """The prepared query endpoints. ``access`` resolves the tokens that are stored with queries."""
 
-    def __init__(self, backend: CatalogBackend, access: AclResolver = ACLS_DISABLED) -> None:
+    def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
         self._access = access
         self._known = backend.catalog.documents(QUERIES)

@@ -67,7 +67,7 @@ class TxnEndpoint:
             parts = {name.lower(): part for name, part in of_kind(operation, where, dict).items() if part is not None}
             kinds = [kind for kind in supported if kind.lower() in parts]
             if len(kinds) < len(parts):
-                raise HttpError(400, f"{where}: only {', '.join(supported)} operations are supported on this node")
+                raise HttpError(400, f"{where}: only {', '.join(supported)} operations are supported")
             if len(kinds) > 1:
                 raise HttpError(400, f"{where}: found {' and '.join(kinds)}, expected one of them")
             for kind in kinds:
