@@ -5,10 +5,11 @@ from collections.abc import Callable
 from copy import copy
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, Self
 from urllib.parse import parse_qsl
 from uuid import NAMESPACE_DNS, uuid5
 
+from tests.support.tokens import put_tokens
 from tests.support.virtual_consul import OPTIONS, Exchange
 
 from lab.simulation.engine.disk.device import VirtualDisk
@@ -304,6 +305,14 @@ class Cluster:
         if joins:
             self.world.until(lambda: agent.link.pool.healthy)
         return agent
+
+    def add_tokens(self, rules: dict[str, str]) -> Self:
+        """Create a token for each secret in ``rules``."""
+        errors: list[str] = []
+        self.leader.run(lambda: self.leader.registry.transact(partial(put_tokens, rules), errors.append))
+        self.world.until(lambda: bool(errors))
+        assert errors == [""]
+        return self
 
     def server_of(self, agent: Agent) -> Server:
         current = agent.link.pool.current

@@ -15,7 +15,7 @@ SERVICES = b'{"db":[],"web":[]}'
 def test_request_permissions_follow_every_change_of_the_token() -> None:
     async def main(member: Member) -> None:
         backend, transact = member.backend, member.registry.transact
-        access = AclResolver({}, Authorizer("anonymous"))
+        access = AclResolver(True)
         TokenStore(backend, access)
 
         async def allow(secret: str, service: str) -> None:

@@ -7,8 +7,7 @@ from tests.support.virtual_cluster import Server, VirtualCluster
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import MANAGEMENT, AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules
+from quorate.consul.acl.resolver import AclResolver
 from quorate.net.http.message import Response
 
 
@@ -51,7 +50,7 @@ def test_a_server_names_the_leader_as_soon_as_it_has_committed_a_write() -> None
 
 def test_a_stale_read_shows_that_there_is_no_leader() -> None:
     def access() -> AclResolver:
-        return AclResolver({"root": Authorizer(MANAGEMENT, "root")}, Authorizer("anonymous", "", Rules([], False)))
+        return AclResolver(True, "root")
 
     with VirtualServers(access=access) as servers:
         servers.put("kv/key?token=root")

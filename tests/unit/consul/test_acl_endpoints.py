@@ -2,35 +2,33 @@
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
+from tests.support.tokens import put_tokens
 from tests.support.virtual_consul import Exchange, VirtualConsul
 from tests.support.virtual_servers import VirtualServers
 
 from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.endpoints.acl import token_store
 from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID, POLICIES, TOKENS, TokenStore
 from quorate.registry.state.replica import Plan
 
-STATIC = {"reader": 'acl = "read"', "nothing": ""}
-"""The rules of the tokens in node.toml, besides "root". Their names are their secrets."""
+RULES = {"reader": 'acl = "read"', "nothing": ""}
+"""The rules of the tokens that exist besides "root", by secret."""
 READER_ID, ROOT_ID = Authorizer("reader").id, Authorizer(MANAGEMENT).id
 TOKEN, SECRET, ADMIN, ADMIN_SECRET, EXPIRING, OTHER = (f"{digit * 8}-0000-4000-8000-{digit * 12}" for digit in "abcdef")
 WRITE_A, WRITE_B = (f'key "{name}" {{ policy = "write" }}' for name in "ab")
 MANAGES = {"Policies": [{"ID": GLOBAL_MANAGEMENT_ID}]}
 
 
-def static_tokens() -> AclResolver:
-    tokens = {name: Authorizer(name, name, Rules(parse(text), False), text) for name, text in STATIC.items()}
-    return AclResolver(
-        {"root": Authorizer(MANAGEMENT, "root"), **tokens}, Authorizer("anonymous", "", Rules([], False))
-    )
+def static_token() -> AclResolver:
+    return AclResolver(True, "root")
 
 
 def no_tokens() -> AclResolver:
-    return AclResolver({}, Authorizer("anonymous", "", Rules([], False)))
+    return AclResolver(True)
 
 
 class Api:
@@ -80,12 +78,14 @@ class Api:
 class Servers(Api):
     """The API of the leader of three servers."""
 
-    def __init__(self, access: Callable[[], AclResolver] = static_tokens) -> None:
+    def __init__(self, access: Callable[[], AclResolver] = static_token) -> None:
         self.servers = VirtualServers(access=access)
         super().__init__(self.servers)
 
     def populate(self) -> "Servers":
         """Add two policies, two roles, and a token of each kind. TOKEN has the policy "a" and the role "b"."""
+        registry = self.servers.registries[self.sid]
+        self.cluster.world.enter(self.sid, registry.transact, partial(put_tokens, RULES), lambda error: None)
         for name, rules in (("a", WRITE_A), ("b", WRITE_B)):
             self.ids[f"policy_{name}"] = self("PUT policy", {"Name": name, "Rules": rules})["ID"]
             self.ids[f"role_{name}"] = self("PUT role", {"Name": name, "Policies": [{"Name": name}]})["ID"]
@@ -164,7 +164,7 @@ def test_a_read_needs_acl_read_and_a_change_or_a_secret_needs_acl_write(shared: 
 
 def test_only_a_client_that_may_change_tokens_sees_their_secrets(shared: Servers) -> None:
     assert [shared(f"GET token/{TOKEN}", None, token)["SecretID"] for token in ("reader", "root")] == [HIDDEN, SECRET]
-    assert shared(f"GET token/{READER_ID}")["SecretID"] == HIDDEN
+    assert shared(f"GET token/{ROOT_ID}")["SecretID"] == HIDDEN
 
 
 @pytest.mark.parametrize(("secret", "id_"), [(SECRET, TOKEN), ("root", ROOT_ID), ("anonymous", ANONYMOUS_ID)])
@@ -204,8 +204,6 @@ REJECTED: list[tuple[str, object, str]] = [
     (f"PUT policy/{OTHER}", {"Name": "c"}, "500 cannot find policy"),
     (f"PUT policy/{GLOBAL_MANAGEMENT_ID}", {"Name": "c"}, "500 Changing the Rules for the builtin global-management"),
     (f"DELETE policy/{GLOBAL_MANAGEMENT_ID}", None, "500 Delete operation not permitted on the builtin"),
-    (f"PUT policy/{READER_ID}", {"Name": "c"}, STATIC_ERROR),
-    (f"DELETE policy/{READER_ID}", None, STATIC_ERROR),
     ("PUT role", {"Name": "c", "Roles": []}, "400 Bad request: Role decoding failed"),
     ("PUT role", {"Name": "c", "ID": OTHER}, "400 Bad request: Role ID in URL and payload do not match"),
     ("PUT role", {}, "500 Invalid Role: no Name is set"),
@@ -224,7 +222,7 @@ REJECTED: list[tuple[str, object, str]] = [
     ("PUT token", {"SecretID": "x"}, "500 Invalid Token: SecretID is not a valid UUID"),
     ("PUT token", {"SecretID": SECRET}, "500 Invalid Token: SecretID is already in use"),
     ("PUT token", {"AccessorID": TOKEN}, "500 Invalid Token: AccessorID is already in use"),
-    ("PUT token", {"AccessorID": READER_ID}, "500 Invalid Token: AccessorID is already in use"),
+    ("PUT token", {"AccessorID": ROOT_ID}, "500 Invalid Token: AccessorID is already in use"),
     ("PUT token", {"Policies": [{"Name": "c"}]}, '500 No such ACL policy with name "c"'),
     ("PUT token", {"Policies": [{"ID": OTHER, "Name": "reader"}]}, "500 No such ACL policy with ID"),
     ("PUT token", {"Roles": [{"Name": "reader"}]}, '500 No such ACL role with name "reader"'),
@@ -234,7 +232,7 @@ REJECTED: list[tuple[str, object, str]] = [
     ("PUT token/x", {}, "500 Failed acl token lookup by accessor"),
     (f"GET token/{OTHER}", None, "403 ACL not found"),
     (f"PUT token/{OTHER}", {}, "500 Cannot find token"),
-    (f"PUT token/{READER_ID}", {}, STATIC_ERROR),
+    (f"PUT token/{ROOT_ID}", {}, STATIC_ERROR),
     (f"PUT token/{TOKEN}", {"AccessorID": OTHER}, "400 Bad request: Token Accessor ID in URL and payload do not"),
     (f"PUT token/{TOKEN}", {"SecretID": OTHER}, "500 Changing a tokens SecretID is not permitted"),
     (f"PUT token/{TOKEN}", {"Local": True}, "500 cannot toggle local mode"),
@@ -246,19 +244,18 @@ REJECTED: list[tuple[str, object, str]] = [
     ("DELETE token/x", None, "500 Accessor ID is missing or an invalid UUID"),
     (f"DELETE token/{ANONYMOUS_ID}", None, "500 Delete operation not permitted on the anonymous token"),
     (f"DELETE token/{ROOT_ID}", None, "500 Deletion of the request's authorization token is not permitted"),
-    (f"DELETE token/{READER_ID}", None, STATIC_ERROR),
     ("PUT bootstrap", None, "403 Permission denied: ACL bootstrap no longer allowed"),
     ("PUT create", {"Other": 1}, "400 Request decode failed"),
     ("PUT create", {"Type": "other"}, "500 Invalid ACL Type"),
     ("PUT create", {"Rules": "key"}, "500 ACL rule compilation failed"),
     ("PUT update", None, "400 ACL ID must be set"),
-    ("PUT update", {"ID": "reader"}, STATIC_ERROR),
+    ("PUT update", {"ID": "root"}, STATIC_ERROR),
     ("PUT update", {"ID": HIDDEN}, "400 Bad request: ID is <hidden>"),
     ("PUT update", {"ID": SECRET}, "500 Cannot use legacy endpoint to modify a non-legacy token"),
     ("PUT update", {"ID": EXPIRING}, "500 Cannot use legacy endpoint to modify a non-legacy token"),
     (f"PUT clone/{SECRET}", None, "403 ACL not found"),
     ("PUT destroy/", None, "400 Missing ACL"),
-    ("PUT destroy/reader", None, STATIC_ERROR),
+    ("PUT destroy/root", None, STATIC_ERROR),
     ("PUT destroy/anonymous", None, "500 Permission denied: Cannot delete anonymous token"),
     ("GET info/", None, "400 Missing ACL"),
     ("POST rules/translate", "key", "400 Bad request: Failed to parse rules"),
@@ -277,8 +274,12 @@ def test_a_stored_token_cannot_delete_itself(shared: Servers) -> None:
     assert shared.text(f"DELETE token/{ADMIN}", None, ADMIN_SECRET).startswith("500 Deletion of the request's")
 
 
+def test_the_static_token_cannot_be_deleted(shared: Servers) -> None:
+    assert shared.text(f"DELETE token/{ROOT_ID}", None, ADMIN_SECRET).startswith(STATIC_ERROR)
+
+
 def test_a_new_token_cannot_have_the_secret_of_a_static_one() -> None:
-    api = Servers(lambda: AclResolver({SECRET: Authorizer(MANAGEMENT, SECRET)}, no_tokens().anonymous))
+    api = Servers(lambda: AclResolver(True, SECRET))
     assert api.text("PUT token", {"SecretID": SECRET}, SECRET) == "500 Invalid Token: SecretID is already in use"
 
 
@@ -288,7 +289,7 @@ def test_a_new_token_cannot_have_the_secret_of_a_static_one() -> None:
 @pytest.mark.parametrize(
     ("path", "names"),
     [
-        ("policies", {"global-management", "a", "b", *STATIC}),
+        ("policies", {"global-management", "a", "b", *RULES}),
         ("roles", {"a", "b"}),
         ("roles?policy={policy_b}", {"b"}),
         ("tokens?policy={policy_a}", {TOKEN}),
@@ -314,7 +315,7 @@ def test_responses_have_consuls_fields(shared: Servers) -> None:
     common |= {"AccessorID", "SecretID", "Local", "CreateTime"}
     found = [shared(f"GET token/{id_}").keys() - common for id_ in (TOKEN, EXPIRING, "{legacy}")]
     assert found == [{"Policies", "Roles"}, {"ExpirationTime"}, {"Rules"}]
-    assert shared("GET policy/name/reader")["Rules"] == STATIC["reader"]
+    assert shared("GET policy/name/reader")["Rules"] == RULES["reader"]
 
 
 def test_the_legacy_api_shows_only_tokens_that_it_can_express(shared: Servers) -> None:
@@ -394,15 +395,8 @@ def test_clients_without_a_token_have_the_anonymous_tokens_permissions_also_afte
     assert access.anonymous.allows("key", "b", write=True)
 
 
-def test_the_anonymous_token_does_not_change_a_configured_default_token() -> None:
-    def access() -> AclResolver:
-        found = static_tokens()
-        found.anonymous, found.default_allow = found.resolve("reader"), True
-        return found
-
-    api = Servers(access)
-    api(f"PUT token/{ANONYMOUS_ID}", MANAGES)
-    assert api.writable("") == ""
+def test_an_expanded_token_shows_the_default_policy() -> None:
+    api = Servers(lambda: AclResolver(True, "root", default_allow=True))
     assert api(f"GET token/{ANONYMOUS_ID}?expanded=true")["AgentACLDefaultPolicy"] == "allow"
 
 
@@ -445,10 +439,8 @@ def test_concurrent_requests_cannot_give_one_id_or_secret_to_two_tokens() -> Non
     assert [one["SecretID"] for one in api("GET tokens")].count("legacy") == 1
 
 
-def test_each_static_token_has_a_policy_of_its_name_except_the_management_token() -> None:
-    api = Servers()
-    found = [api(f"GET token/{id_}")["Policies"] for id_ in (ROOT_ID, READER_ID)]
-    assert found == [[{"ID": GLOBAL_MANAGEMENT_ID, "Name": "global-management"}], [{"ID": READER_ID, "Name": "reader"}]]
+def test_the_static_token_has_the_management_policy(shared: Servers) -> None:
+    assert shared(f"GET token/{ROOT_ID}")["Policies"] == [{"ID": GLOBAL_MANAGEMENT_ID, "Name": "global-management"}]
 
 
 @pytest.mark.parametrize(
@@ -510,7 +502,7 @@ def test_a_server_with_a_static_token_closes_the_bootstrap_for_the_others() -> N
     world, catalogs = api.cluster.world, api.servers.catalogs
     world.enter(api.sid, TokenStore(catalogs[api.sid], no_tokens()).close_bootstrap)
     follower = api.servers.followers[0]
-    store = TokenStore(catalogs[follower], static_tokens())
+    store = TokenStore(catalogs[follower], static_token())
     api.cluster.cut_off(follower)
     world.enter(follower, store.close_bootstrap)
     api.cluster.advance(9)

@@ -9,12 +9,9 @@ from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.net.http.message import Request, Response
 
-ANONYMOUS = Authorizer("anonymous", "", Rules([], False))
-
 
 def resolver() -> AclResolver:
-    rules = Rules(parse('service "web" { policy = "write" }'), False)
-    return AclResolver({"w": Authorizer("web", "w", rules)}, ANONYMOUS)
+    return AclResolver(True, "w")
 
 
 def request(token: str = "", **headers: str) -> Request:
@@ -68,7 +65,7 @@ def test_a_denial_mentions_the_anonymous_token_only_for_acls(
 
 
 def test_an_agents_denial_names_the_missing_permission() -> None:
-    web = resolver().resolve("w")
+    web = Authorizer(rules=Rules(parse('service "web" { policy = "write" }'), False))
     web.require_write("service", "web")
     with pytest.raises(HttpError, match="Permission denied: Missing service:write on db"):
         web.require_write("service", "db")
@@ -76,7 +73,7 @@ def test_an_agents_denial_names_the_missing_permission() -> None:
 
 def test_without_acls_every_token_may_do_everything() -> None:
     assert not ACLS_DISABLED.resolve("any").restricted
-    assert not AclResolver(None, ANONYMOUS).resolve_request(request()).restricted
+    assert not ACLS_DISABLED.resolve_request(request()).restricted
 
 
 def test_only_tokens_that_are_not_in_the_file_may_change() -> None:
@@ -84,8 +81,6 @@ def test_only_tokens_that_are_not_in_the_file_may_change() -> None:
     assert not access.may_change(request("other"))
     access.find_managed = lambda secret: None
     assert [access.may_change(request(token)) for token in ("", "other", "w")] == [True, True, False]
-    access.anonymous = access.resolve("w")
-    assert [access.may_change(request(token)) for token in ("", "other")] == [False, True]
 
 
 @pytest.mark.parametrize(("token", "status"), [("w", 200), ("", 401), ("unknown", 401), ("unavailable", 500)])

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import PORT, Agent, Cluster, Server
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.agent.journal import FOLDER
 from quorate.consul.config.model import AclConfig
 from quorate.consul.dns import protocol as dns
@@ -563,9 +562,7 @@ def test_a_service_that_is_registered_while_its_agent_leaves_is_on_no_stale_node
 
 def secured() -> Cluster:
     rules = {"web": 'service "web" { policy = "write" }', "reader": 'node_prefix "" { policy = "read" }'}
-    tokens = {name: Authorizer(name, name, Rules(parse(text), False)) for name, text in rules.items()}
-    tokens["root"] = Authorizer("root", "root")
-    return Cluster(access=AclResolver(tokens, Authorizer("anonymous", "", Rules([], False))))
+    return Cluster(access=AclResolver(True, "root")).add_tokens(rules)
 
 
 def test_an_agent_without_tokens_or_an_acl_block_is_alive_and_enforces_the_servers_rules() -> None:

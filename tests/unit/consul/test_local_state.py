@@ -256,7 +256,9 @@ def test_a_nodes_check_needs_permission_to_replace_a_services_check() -> None:
     host = Host()
     host.add(WEB)
     node_only = Authorizer(rules=Rules(parse('node "a" { policy = "write" }'), False))
-    router = Router(agent_endpoints(host.clock, host.state, 4096), AclResolver({}, node_only))
+    access = AclResolver(True)
+    access.anonymous.replace_rules(node_only)
+    router = Router(agent_endpoints(host.clock, host.state, 4096), access)
     response = router(Request("PUT", "/v1/agent/check/register", [], {}, b'{"Name": "beat", "TTL": "1s"}', ("", 0)))
     assert isinstance(response, Response)
     assert response.body == b"Permission denied: Missing service:write on web"

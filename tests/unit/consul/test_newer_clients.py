@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Agent, Cluster, Host
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer, token_of
-from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.acl.resolver import AclResolver, token_of
 from quorate.consul.agent.state import ServiceDefinition
 from quorate.consul.catalog.definitions import decode_definition, parse_service
 from quorate.consul.config.model import AclConfig
@@ -24,9 +23,7 @@ RULES = {
 
 
 def secured() -> Cluster:
-    tokens = {name: Authorizer(name, name, Rules(parse(text), False)) for name, text in RULES.items()}
-    tokens["root"] = Authorizer("root", "root")
-    return Cluster(access=AclResolver(tokens, Authorizer("anonymous", "", Rules([], False))))
+    return Cluster(access=AclResolver(True, "root")).add_tokens(RULES)
 
 
 def headers_of(agent: Agent, target: str, token: str = "") -> dict[str, str]:
@@ -168,10 +165,12 @@ def test_a_token_expires_without_a_leader_and_the_next_leader_deletes_it() -> No
     assert token["AccessorID"] not in [one["AccessorID"] for one in survivor.get("/v1/acl/tokens?stale", "root")]
     world.until(lambda: blocked.response)
     assert blocked.status == 403
-    assert survivor.registry.catalog.documents(TOKENS)
+    assert token["AccessorID"] in survivor.registry.catalog.documents(TOKENS)
     survivor.kill()
     cluster.start()
-    world.until(lambda: not any(one.registry.catalog.documents(TOKENS) for one in cluster.servers))
+    world.until(
+        lambda: all(token["AccessorID"] not in one.registry.catalog.documents(TOKENS) for one in cluster.servers)
+    )
 
 
 def test_the_read_only_policy_allows_all_reads_and_cannot_be_changed() -> None:

@@ -5,15 +5,14 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import MANAGEMENT, AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules
+from quorate.consul.acl.resolver import AclResolver
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Service": {"Service": "web"}}
 ROOT = "token=root"
 
 
 def access() -> AclResolver:
-    return AclResolver({"root": Authorizer(MANAGEMENT, "root")}, Authorizer("anonymous", "", Rules([], False)))
+    return AclResolver(True, "root")
 
 
 @pytest.fixture

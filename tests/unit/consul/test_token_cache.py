@@ -5,8 +5,7 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Agent, Call, Cluster, VirtualWorld
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules
+from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.agent import token_cache
 from quorate.consul.config import AgentConfig
 from quorate.consul.config.model import AclConfig
@@ -21,9 +20,7 @@ class Site:
     """Servers with ACLs, and an agent with the service "web". ``settings`` are those of the agent's ``acl`` block."""
 
     def __init__(self, **settings: Any) -> None:
-        self.cluster = Cluster(
-            access=AclResolver({"root": Authorizer("root", "root")}, Authorizer("anonymous", "", Rules([], False)))
-        )
+        self.cluster = Cluster(access=AclResolver(True, "root"))
         self.world = self.cluster.world
         self.agent: Agent = self.cluster.agent("a", acl=AclConfig(True, token_ttl=TTL)._replace(**settings))
         self.agent.put("/v1/agent/service/register", {"Name": "web"}, "root")

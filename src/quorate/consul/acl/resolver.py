@@ -7,7 +7,7 @@ browser sends it as the password of HTTP basic authentication, with any user nam
 
 import binascii
 from base64 import b64decode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from hashlib import blake2b
 from math import inf
 from typing import Final
@@ -34,11 +34,10 @@ _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 class Authorizer:
     """The permissions of one token. ``kind`` is a resource type of ``rules``, and ``name`` is a resource's name."""
 
-    def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None, text: str = "") -> None:
-        """Create an authorizer. ``rules`` is None if everything is allowed, and ``text`` is the rules' source."""
+    def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None) -> None:
+        """Create an authorizer. ``rules`` is None if everything is allowed."""
         self.name = name
         self.secret = secret
-        self.text = text
         self.expires_ms = inf
         """The wall-clock time at which the token expires."""
         self._rules = rules
@@ -103,26 +102,24 @@ class AclResolver:
     """Finds the authorizer of a token. Without arguments, ACLs are disabled and everything is allowed.
 
     Args:
-        tokens: The static tokens, by secret.
-        anonymous: The authorizer of clients that send no token.
-        allowed: True if the default policy is "allow".
+        enabled: Whether ACLs are enabled.
+        management: The secret of the static management token, or empty if there is none.
+        default_allow: True if the default policy is "allow".
     """
 
-    def __init__(
-        self, tokens: Mapping[str, Authorizer] | None = None, anonymous: Authorizer = ALLOW_ALL, allowed: bool = False
-    ) -> None:
-        self.enabled = tokens is not None
-        self.default_allow = allowed
-        self.anonymous = anonymous
-        self.tokens = list((tokens or {}).values())
+    def __init__(self, enabled: bool = False, management: str = "", default_allow: bool = False) -> None:
+        self.enabled = enabled
+        self.default_allow = default_allow
+        self.anonymous = Authorizer("anonymous", "", Rules([], default_allow)) if enabled else ALLOW_ALL
+        self.management = Authorizer(MANAGEMENT, management) if enabled and management else None
         # Clients do not know the key of Python's string hash, so the time of a lookup reveals nothing about a secret.
-        self._known = dict(tokens or {})
+        self._known = {management: self.management} if self.management else {}
         self.find_managed: Callable[[str], Authorizer | None] | None = None
         """Finds a token that was created over HTTP. ``TokenStore`` sets this function."""
 
     def may_change(self, request: Request) -> bool:
         """Return whether the client's permissions are replicated state, of which this member's copy may be outdated."""
-        return self.find_managed is not None and not self.is_static(token_of(request) or self.anonymous.secret)
+        return self.find_managed is not None and not self.is_static(token_of(request))
 
     def resolve_request(self, request: Request) -> Authorizer:
         """Return the authorizer of the request's client. Raises HttpError for an unknown token."""

@@ -18,8 +18,7 @@ from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Listener, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.members import PaxosMember
-from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules
+from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.router import Endpoint, Router, after_barrier
@@ -122,7 +121,8 @@ class ServerPart:
         self._sync_agent = sync_agent
         self._agent_synced = False
         self._reported_role = ""
-        self.access = _access(config)
+        acl = config.acl
+        self.access = AclResolver(acl.enabled, acl.initial_management_token, acl.default_policy == "allow")
         self._agents_env = with_key(tls.internal, config.encrypt)
         self._servers_env = with_key(tls.servers, config.encrypt)
         self._multiplexer = Multiplexer(self._servers_env)
@@ -492,15 +492,6 @@ def _no_leader(request: Request, rest: str) -> Response:
 
 def _join_hosts(config: AgentConfig) -> list[str]:
     return [host for host, _ in (*config.start_join, *config.retry_join)]
-
-
-def _access(config: AgentConfig) -> AclResolver:
-    acl = config.acl
-    if not acl.enabled:
-        return ACLS_DISABLED
-    allowed, secret = acl.default_policy == "allow", acl.initial_management_token
-    tokens = {secret: Authorizer(MANAGEMENT, secret)} if secret else {}
-    return AclResolver(tokens, Authorizer("anonymous", "", Rules([], allowed)), allowed)
 
 
 def unprotected_ports(config: AgentConfig) -> Iterator[OpenPort]:

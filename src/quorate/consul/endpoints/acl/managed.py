@@ -197,10 +197,8 @@ class _PolicyEndpoints(_Endpoints):
         return self._write(lambda transaction: transaction.delete(POLICIES, id_), lambda: True)
 
     def _require_stored(self, id_: str, builtin_error: str) -> None:
-        if id_ in (GLOBAL_MANAGEMENT_ID, READ_ONLY_ID):
-            raise HttpError(500, builtin_error.format(self._tokens.policies[id_]["Name"]))
         if id_ in self._tokens.static_policies:
-            raise denied(_STATIC)
+            raise HttpError(500, builtin_error.format(self._tokens.policies[id_]["Name"]))
 
 
 class _RoleEndpoints(_Endpoints):

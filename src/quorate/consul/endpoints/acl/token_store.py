@@ -16,7 +16,6 @@ from quorate.common.environment import Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import (
     HIDDEN,
-    MANAGEMENT,
     MANAGEMENT_POLICY,
     ZERO_TIME,
     AclResolver,
@@ -54,7 +53,6 @@ _ALL_RULES: Final = "\n".join(
     ]
 )
 BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset index: {})"
-_STATIC_DESCRIPTION: Final = "In the nodes' files"
 _RECENT_MAX: Final = 4096
 _NOT_BOOTSTRAPPED: Final = "ACL system must be bootstrapped before making any requests that require authorization"
 _DELETE_RETRY_DELAY: Final = 10 * SECOND
@@ -69,8 +67,7 @@ class TokenStore:
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
         self.default_allow = access.default_allow
-        self._anonymous = None if access.anonymous.secret else access.anonymous
-        """None if the configuration gives clients without a token another token's permissions."""
+        self._anonymous = access.anonymous
         self._resolve = access.resolve
         self.is_static = access.is_static
         self.static_policies: ObjectsById = {
@@ -84,19 +81,16 @@ class TokenStore:
                 _ALL_RULES.replace("write", "read"),
             ),
         }
-        """The policies that cannot be changed over HTTP."""
+        """The built-in policies, which cannot be changed."""
         self.static_tokens: ObjectsById = {}
-        for found in access.tokens:
-            policy = GLOBAL_MANAGEMENT_ID if found.name == MANAGEMENT else found.id
-            if policy == found.id:
-                self.static_policies[policy] = _policy(policy, found.name, _STATIC_DESCRIPTION, found.text)
-            self.static_tokens[found.id] = _token(found.id, found.name, policy)
+        if (found := access.management) is not None:
+            self.static_tokens[found.id] = _token(found.id, found.name, GLOBAL_MANAGEMENT_ID)
         catalog = backend.catalog
         anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "SecretID": _ANONYMOUS_SECRET}
         self.roles = catalog.documents(ROLES)
         self.policies = _merged(catalog.documents(POLICIES), self.static_policies)
         self.tokens = _merged(catalog.documents(TOKENS), self.static_tokens, {ANONYMOUS_ID: anonymous})
-        """All tokens, including the static ones. The anonymous token always exists."""
+        """All tokens, including the static one. The anonymous token always exists."""
         self._authorizers: WeakValueDictionary[str, Authorizer] = WeakValueDictionary()
         """Those that are in use, by accessor ID. A token keeps the same object, because blocking queries hold it."""
         self._recent: dict[str, Authorizer] = {}
