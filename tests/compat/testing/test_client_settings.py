@@ -24,6 +24,7 @@ from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError
 from quorate.inspection.kafka import KafkaClient, Login
+from quorate.registry.client.sync import Client as RegistryClient
 from quorate.testing import Cluster, ClusterError, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
 
 TIMEOUT_S = 60
@@ -188,6 +189,12 @@ def test_consul_and_eureka_clients(spec: Registry, monkeypatch: pytest.MonkeyPat
         assert done.stdout == b"blue\n", done.stderr
         with httpx.Client(verify=registry.ssl_context() or True, trust_env=False, timeout=TIMEOUT_S) as http:
             http.get(f"{registry.env()['EUREKA_CLIENT_SERVICEURL_DEFAULTZONE']}apps").raise_for_status()
+            with (
+                RegistryClient(registry.consul, tls=registry.ssl_context(), token=registry.token or "") as own,
+                own.register("api", port=81, address="10.0.0.5"),
+            ):
+                assert [one.port for one in own.instances("api")] == [81]
+                assert "10.0.0.5" in http.get(f"{registry.env()['EUREKA_CLIENT_SERVICEURL_DEFAULTZONE']}apps/API").text
         assert_healthy_and_resettable(cluster)
         assert client.kv.get("colour")[1] is None
         assert client.catalog.service("web", consistency="consistent")[1] == []

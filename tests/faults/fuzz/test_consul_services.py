@@ -1,13 +1,17 @@
 """Fuzzes Consul's service API and DNS. Every request gets a response, and no accepted write breaks a read."""
 
+import contextlib
 import http.client
 import json
 import random
+import socket
 from collections.abc import Iterator
 from urllib.parse import quote, unquote
 
 import dns.message
+import psutil
 import pytest
+from tests.faults.fuzz.health import MEBIBYTE
 from tests.faults.fuzz.json_bodies import BODIES, READS, mutate_json
 from tests.support import soaking
 from tests.support.clusters import running_cluster
@@ -17,17 +21,24 @@ from quorate.consul.dns.names import question
 from quorate.consul.dns.protocol import Lookup, first_question
 from quorate.consul.dns.server import DnsServer
 from quorate.consul.dns.settings import DnsSettings
+from quorate.testing import Cluster
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 
 
 @pytest.fixture(scope="module")
-def connection() -> Iterator[http.client.HTTPConnection]:
-    with running_cluster(registry=1) as cluster:
-        yield http.client.HTTPConnection(cluster.registry.consul, timeout=60)
+def cluster() -> Iterator[Cluster]:
+    with running_cluster(registry=1) as running:
+        yield running
 
 
-def send(connection: http.client.HTTPConnection, method: str, path: str, body: str = "") -> tuple[int, bytes]:
+@pytest.fixture
+def connection(cluster: Cluster) -> Iterator[http.client.HTTPConnection]:
+    with contextlib.closing(http.client.HTTPConnection(cluster.registry.consul, timeout=60)) as opened:
+        yield opened
+
+
+def send(connection: http.client.HTTPConnection, method: str, path: str, body: str | bytes = "") -> tuple[int, bytes]:
     connection.request(method, f"/v1/{path}", body)
     response = connection.getresponse()
     return response.status, response.read()
@@ -55,6 +66,34 @@ def test_no_request_body_breaks_reads(connection: http.client.HTTPConnection) ->
                 assert status == (200 if unquote(read).isprintable() else 400), (SEED, path, body, read, text)
                 if status == 200:
                     json.loads(text)
+
+
+@pytest.fixture
+def tree(connection: http.client.HTTPConnection) -> Iterator[int]:
+    """Store 5 MB under ``tree/``, and yield the size of the response that has all of it."""
+    for number in range(10):
+        assert send(connection, "PUT", f"kv/tree/{number}", bytes(500_000))[0] == 200
+    yield len(send(connection, "GET", "kv/tree/?recurse")[1])
+    send(connection, "DELETE", "kv/tree/?recurse")
+
+
+def test_clients_that_do_not_read(cluster: Cluster, connection: http.client.HTTPConnection, tree: int) -> None:
+    """Each client requests the whole tree, and the server keeps serving others in bounded memory."""
+    server = psutil.Process(cluster.registry.members[0].pid)
+    limit = server.memory_info().rss + 128 * MEBIBYTE + 8 * tree
+    with contextlib.ExitStack() as opened:
+        for _ in range(100):
+            sock = opened.enter_context(socket.create_connection((connection.host, connection.port), 60))
+            sock.sendall(b"GET /v1/kv/tree/?recurse HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        for _ in range(50):
+            assert send(connection, "PUT", "kv/small") == (200, b"true")
+            assert server.memory_info().rss < limit
+
+
+@pytest.mark.usefixtures("tree")
+def test_transaction_with_an_oversized_result_is_rejected(connection: http.client.HTTPConnection) -> None:
+    status, text = send(connection, "PUT", "txn", json.dumps([{"KV": {"Verb": "get-tree", "Key": "tree"}}] * 128))
+    assert (status, b"too large" in text) == (413, True)
 
 
 class _UnloadedBackend:
