@@ -14,6 +14,7 @@ from quorate.registry.state.records import (
     OUT_OF_SERVICE,
     OUTPUT_MAX,
     PASSING,
+    RECORD_MAX,
     WARNING,
     Check,
     Instance,
@@ -22,7 +23,7 @@ from quorate.registry.state.records import (
 )
 from quorate.registry.state.replica import Plan
 from quorate.registry.state.rows import Table
-from quorate.registry.state.transaction import RECORD_MAX, Transaction
+from quorate.registry.state.transaction import Transaction
 
 CHECK = Check("c", status=PASSING)
 NODE, WEB, DB = Node("n", address="10.0.0.1"), Instance("web", "w", "n", checks=(CHECK,)), Instance("db", "d", "m")

@@ -26,6 +26,7 @@ from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.state.records import (
     CRITICAL,
     OUT_OF_SERVICE,
+    RECORD_MAX,
     SCRIPT,
     TTL,
     Check,
@@ -36,7 +37,6 @@ from quorate.registry.state.records import (
     to_fields,
     unpack_instance,
 )
-from quorate.registry.state.transaction import RECORD_MAX
 
 log = logging.getLogger(__name__)
 

@@ -41,6 +41,8 @@ CURATOR: Final = "curator"
 NEVER: Final = -1
 OUTPUT_MAX: Final = 200_000
 """The number of characters after which the catalog cuts a check's output."""
+RECORD_MAX: Final = 512 << 10
+"""The size limit of a document, a record without its checks, or a check without its output, in bytes."""
 _VERSION: Final = 1
 
 

@@ -18,6 +18,7 @@ from quorate.registry.state.records import (
     CURATOR,
     EUREKA,
     OUTPUT_MAX,
+    RECORD_MAX,
     Check,
     Instance,
     Key,
@@ -44,8 +45,6 @@ from quorate.registry.state.rows import (
     while_healthy,
 )
 
-RECORD_MAX: Final = 512 << 10
-"""The size limit of a document, a record without its checks, or a check without its output, in bytes."""
 _INDEXES: Final = ("CreateIndex", "ModifyIndex")
 _Child = tuple[bytes, Check | None]
 """The row of a record, and one of its checks, or None for its node ID."""
