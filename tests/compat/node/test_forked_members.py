@@ -18,7 +18,7 @@ NAMES = {f"quorate {name}" for name in ("zookeeper/1", "kv/1", "kafka/1", "senti
 class Running:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.up = Up("--data-dir", str(folder), "--services", SERVICES, lines=6)
+        self.up = Up("--data-dir", str(folder), "--services", SERVICES, lines=5)
         self.addresses: dict[str, list[str]] = {}
 
     def members(self) -> dict[str, psutil.Process]:
