@@ -1,7 +1,7 @@
 """A program that signals the children of a process when it ends, on systems without a parent-death signal.
 
 Its argument is the PID of that process, which is also its own parent. Its input is a pipe, to which each child writes a
-``RECORD``. It imports only the standard library, so that it starts fast and stays small.
+``RECORD``. It runs with ``python -I -S``, so that it starts fast, and can import only the standard library.
 """
 
 import os
@@ -9,12 +9,8 @@ import select
 import struct
 import sys
 
-from quorate.common.time_units import MILLISECOND, SECOND
-
 RECORD = struct.Struct("ii")
 """A child's PID and the signal that it gets."""
-_POLL_INTERVAL = 500 * MILLISECOND
-"""A child that has ended is forgotten within this time, long before the system reuses its PID."""
 
 
 def _signal(pid: int, number: int) -> bool:
@@ -32,7 +28,8 @@ def main(parent: int) -> None:
     while True:
         # The pipe stays open if a forked copy of the parent has it.
         orphaned = os.getppid() != parent
-        if select.select([0], [], [], 0 if orphaned else _POLL_INTERVAL / SECOND)[0]:
+        # A child that has ended is forgotten within half a second, long before the system reuses its PID.
+        if select.select([0], [], [], 0 if orphaned else 0.5)[0]:
             records = os.read(0, RECORD.size * 512)
             if not records:
                 break
