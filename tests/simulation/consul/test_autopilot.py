@@ -128,7 +128,7 @@ def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> N
     new.start()
     part: Any = new.part
     assert cluster.run(10, lambda: part._store is not None)
-    journal = part._store._disks[0]
+    journal = part._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(10, lambda: leader.is_changing)
     getattr(follower, first)()
@@ -147,7 +147,7 @@ def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplo
     new.start()
     part: Any = new.part
     assert cluster.run(10, lambda: part._store is not None)
-    journal = part._store._disks[0]
+    journal = part._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(10, lambda: leader.is_changing)
     first.wipe()

@@ -120,7 +120,7 @@ def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> 
     server = cluster.servers[-1]
     assert cluster.run(20, lambda: server.part is not None and server.part._store is not None)
     part: Any = server.part
-    journal = part._store._disks[0]
+    journal = part._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(20, lambda: cluster.servers[0].healthy)
     assert not cluster.run(2, lambda: server.state.served)
