@@ -80,7 +80,7 @@ _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
-_ENDS = {"1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
+_ENDS = {"0": None, "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
 """The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
 _OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
@@ -476,7 +476,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
             "rollback",
         )
-        return _ENDS.get(result.tag.rpartition(" ")[2])
+        return _ENDS[result.tag.rpartition(" ")[2]]
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""
