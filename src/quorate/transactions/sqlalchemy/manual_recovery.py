@@ -68,7 +68,8 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
         branches = yield from _branches(engine, gtid)
         if branches:
             time = yield from now()
-            record = DecisionRecord(gtid, decision, branches, time, engine.by, REASON)
+            # A transaction that is still running in this process must not take the record for its own.
+            record = DecisionRecord(gtid, decision, branches, time, f"{engine.by}/operator", REASON)
             yield from decide(engine.log, record, None, time + DECISION_TIMEOUT / SECOND)
     return (yield from operator.commit(gtid))
 
