@@ -17,6 +17,7 @@ from quorate.kafka.log.producer_state import BatchMetadata, ProducerStateManager
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 _check = ProducerStateManager.check
+_build = ResultBuilder.__init__
 
 
 def _old_is_stored(
@@ -28,12 +29,17 @@ def _old_is_stored(
     return _check(self, producer, epoch, first, *arguments, outdated=outdated)
 
 
+def _without_clock(self: ResultBuilder, *arguments: Any, **options: Any) -> None:
+    _build(self, *arguments, **options)
+    self.wall_ms = 0
+
+
 _OTHER_RECORDS = partial(directed.test_other_records_with_used_sequence_numbers_are_rejected, restarted=False)
 BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     "old-sequence-is-stored": (Patch(ProducerStateManager, "check", _old_is_stored), _OTHER_RECORDS, r"\(46, -1\)"),
     "same-sequence-is-stored": (Patch(partition, "_is_retry", lambda *arguments: True), _OTHER_RECORDS, r"\(0, 2\)"),
     "ids-from-metadata-alone": (
-        Patch(ResultBuilder, "wall_ms", property(lambda self: 0, lambda self, value: None)),
+        Patch(ResultBuilder, "__init__", _without_clock),
         directed.test_ids_are_not_issued_again_after_the_metadata_is_lost,
         "3 == 6",
     ),
