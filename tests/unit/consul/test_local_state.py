@@ -17,6 +17,7 @@ from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.agent.aliases import AliasChecks
 from quorate.consul.agent.definitions import parse_definitions
+from quorate.consul.agent.endpoints.routes import agent_endpoints
 from quorate.consul.agent.health import LocalHealth
 from quorate.consul.agent.journal import FOLDER, PATH, Journal
 from quorate.consul.agent.reload import merge_reloaded
@@ -24,7 +25,6 @@ from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.takeover import read_consul_data
 from quorate.consul.agent.tokens import AgentTokens
 from quorate.consul.config.model import AclConfig, AgentConfig, Definition, TlsConfig
-from quorate.consul.endpoints.agent.routes import agent_endpoints
 from quorate.consul.errors import HttpError
 from quorate.consul.http.router import Router
 from quorate.errors import ConfigError, CorruptionError

@@ -2,6 +2,8 @@
 
 ``agent``
     connects the parts below to the HTTP API, which ``http_filter`` restricts;
+``endpoints``
+    serve the services and checks under ``/v1/agent``;
 ``state``, ``journal``, ``takeover``
     the registrations in memory, in ``data_dir``, and in Consul's own files;
 ``health``, ``aliases``, ``watches``

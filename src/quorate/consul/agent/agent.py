@@ -10,12 +10,12 @@ from quorate.consul.agent.aliases import AliasChecks
 from quorate.consul.agent.cached_reads import CACHED_PATHS, CachedReads
 from quorate.consul.agent.debug_config import debug_config
 from quorate.consul.agent.definitions import Definitions
+from quorate.consul.agent.endpoints.routes import agent_endpoints
 from quorate.consul.agent.health import LocalHealth
 from quorate.consul.agent.journal import Journal
 from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.tokens import AgentTokens
 from quorate.consul.config.model import AgentConfig, Limits
-from quorate.consul.endpoints.agent.routes import agent_endpoints
 from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, CONSOLE_PATH, EUREKA_BODY_MAX, EUREKA_PATH, SNAPSHOT_PATH
 from quorate.consul.http.parameters import has

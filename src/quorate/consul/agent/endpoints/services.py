@@ -8,6 +8,7 @@ from typing import Any
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import Authorizer, denied, token_of
+from quorate.consul.agent.endpoints.writes import require_check_ids, respond_when_done
 from quorate.consul.agent.state import LocalState
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.definitions import decode_definition, parse_service
@@ -22,7 +23,6 @@ from quorate.consul.catalog.json import (
     checks_of,
 )
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import require_check_ids, respond_when_done
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import BOOLEANS, has

@@ -2,9 +2,9 @@
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import ZERO_TIME
+from quorate.consul.agent.endpoints.checks import CheckEndpoints
+from quorate.consul.agent.endpoints.services import ServiceEndpoints
 from quorate.consul.agent.state import LocalState
-from quorate.consul.endpoints.agent.checks import CheckEndpoints
-from quorate.consul.endpoints.agent.services import ServiceEndpoints
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint
 

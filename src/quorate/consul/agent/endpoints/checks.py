@@ -3,12 +3,12 @@
 from functools import partial
 
 from quorate.consul.acl.resolver import token_of
+from quorate.consul.agent.endpoints.writes import require_check_ids, require_write, respond_when_done
 from quorate.consul.agent.state import LocalState
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.definitions import STATUSES, decode_definition, parse_agent_check
 from quorate.consul.catalog.json import JsonObject, check_json, checks_of
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.endpoints.agent.state import require_check_ids, require_write, respond_when_done
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response, mark_filtered
