@@ -80,7 +80,8 @@ _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
-_ENDS = {"0": None, "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
+_PERHAPS_COMMITTED = "ended on its own connection, perhaps committed"
+_ENDS = {"0": None, "1": "committed on its own connection", "2": _PERHAPS_COMMITTED}
 """The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
 _OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
@@ -454,7 +455,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             self._drop(branch)
             if begun.ended and not begun.read_only:
                 # Only the lost session could have shown how it ended.
-                raise BranchEndedError(_ENDS["2"])
+                raise BranchEndedError(_PERHAPS_COMMITTED)
             return
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
