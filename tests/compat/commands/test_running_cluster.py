@@ -50,7 +50,7 @@ def test_kv_and_registry_escape_stored_data_and_keep_it_in_json(quorate: Command
 def test_commands_about_the_cluster_print_json(quorate: Commands, tmp_path: Path) -> None:
     members = quorate.json("status", "--wait", "120")
     assert {(row["service"], row["serving"], row["problem"]) for row in members} == {
-        (service, True, None) for service in ("zookeeper", "kv", "kafka")
+        (service, True, None) for service in ("zookeeper", "kv", "consul", "kafka")
     }
     assert {row["client"] for row in quorate.json("fault", "members")} == {row["address"] for row in members}
     assert {(row["id"], row["role"]) for row in quorate.json("member", "list")} == {(1, "leader")}

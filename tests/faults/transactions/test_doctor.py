@@ -98,7 +98,7 @@ def test_asyncio_with_the_store(bank: Bank) -> None:
     assert diagnosis.level != "error", diagnosis
     assert [[one.holds for one in checkup.guarantees] for checkup in diagnosis.checkups] == [
         *[[True, False]] * 2,
-        *[[True, True]] * 2,
+        [True, True],
     ]
 
 
