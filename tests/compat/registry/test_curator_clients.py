@@ -82,7 +82,7 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
         assert curator.execute("register web c1 10.0.0.7 81") == "done"
         wait_until(lambda: seen() == [("c1", 81), ("w1", 80)], TIMEOUT, "the registry has Curator's instance")
         wait_until(
-            lambda: curator.execute("cached web") == f"{shown} c1=http://10.0.0.7:81", TIMEOUT, "the cache has both"
+            lambda: curator.execute("cached web") == f"c1=http://10.0.0.7:81 {shown}", TIMEOUT, "the cache has both"
         )
         assert curator.execute("unregister c1") == "done"
         wait_until(lambda: seen() == [("w1", 80)], TIMEOUT, "the registry forgets Curator's instance")
