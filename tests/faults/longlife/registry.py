@@ -19,6 +19,7 @@ _STEADY_SECONDS = 120
 _DEREGISTER_SECONDS = 60
 """Consul's minimum."""
 _SERVICES = 10
+_BANNER = r"^==> Consul agent running!$|^ +[A-Z][\w ]+: "
 
 
 class _Target(ThreadingHTTPServer):
@@ -42,7 +43,8 @@ class _Health(BaseHTTPRequestHandler):
 class Registry(Workload):
     JOBS = ("TTL check expiry", "Eureka lease expiry", "HTTP check", "TCP check", "service znode removal")
     SLOW_JOBS = ("critical service removal", "event trimming")
-    EXPECTED_AT_START = (zookeeper.OPEN_PORT,)
+    EXPECTED = (r"check 'service:[\w-]+' is now critical",)
+    EXPECTED_AT_START = (zookeeper.OPEN_PORT, _BANNER, "cannot join ", "no contact with the server at ")
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
