@@ -6,6 +6,7 @@ import json
 import os
 import random
 import subprocess
+import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -15,10 +16,10 @@ import pytest
 from tests.support import consul
 from tests.support.clusters import http_addresses, running_cluster, zookeeper_spec
 from tests.support.consul_agents import QUORATE, Agents, Consul, Reply
-from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
+from quorate.cluster.services.consul import STATUS_PATH
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX
 from quorate.testing import Member, Registry
 
@@ -166,7 +167,8 @@ def test_restore_whose_member_dies_is_complete_or_absent(members: dict[str, Memb
     emptied = state(second)
 
     def applied() -> int:
-        return int((group_status(second) or {}).get("applied", 0))
+        with urllib.request.urlopen(f"http://{second}{STATUS_PATH}", timeout=TIMEOUT) as response:
+            return int(json.load(response)["applied"])
 
     before = applied()
     with closing(http.client.HTTPConnection(first, timeout=TIMEOUT)) as connection:
