@@ -263,7 +263,7 @@ class ServerPool:
             joined(error)
 
     def _may_adopt(self, server: Server) -> bool:
-        """Return whether the agent was told to join the server's cluster, and has no server in its own.
+        """Return whether a join names the server's cluster, and the agent has no server in its own.
 
         Silence alone is no reason, because an outage looks the same as the loss of all servers. As in Consul,
         ``retry_join`` counts only at the start. One of its addresses may have passed to a neighbor, so most must agree.
