@@ -62,7 +62,7 @@ def clean(disk: Disk, done: Done) -> None:
     """Create the directory, and remove temporary files and all snapshots except the newest."""
     disk.make_folder(FOLDER)
     available = indices(disk)
-    rest = [f"{FOLDER}/{name}" for name in disk.list(FOLDER) if not name.startswith(_PREFIX)]
+    rest = [path for path in (DOWNLOAD, _WRITING) if disk.exists(path)]
     rest += [path_of(index) for index in available[:-1]]
     # The newest snapshot may exist only in the page cache, so sync it before removing the others.
     synced = sync(available[-1]) if available else [Sync(FOLDER)]

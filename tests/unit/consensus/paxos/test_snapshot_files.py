@@ -120,6 +120,15 @@ def test_cleanup_makes_the_newest_snapshot_durable_before_it_removes_another(has
         assert member.disk.read(new) == b"new"
 
 
+def test_cleanup_removes_only_its_own_files() -> None:
+    member, foreign = Member(0), f"{FOLDER}/backup.tar"
+    for path in (foreign, snapshots.DOWNLOAD, f"{FOLDER}/writing"):
+        member.files.execute(Write(path, 0, [b"data"]))
+    snapshots.clean(member.disk, Mock())
+    member.settle()
+    assert member.disk.list(FOLDER) == ["backup.tar"]
+
+
 def reader_of(data: bytes) -> snapshots.Reader:
     disk = ManualDisk()
     disk.files.execute(Write("snapshot", 0, [data]))
