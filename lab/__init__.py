@@ -5,5 +5,5 @@
     commands    ``python -m lab simulate`` and ``python -m lab check``
     spec        TLA+ specifications, and the validation of simulated runs against them
     simulation  the production code on virtual machines, with fault injection
-    checkers    histories of operations, and their consistency models
+    checkers    histories of operations and their consistency models; the conformance kit for participants
 """

@@ -311,7 +311,7 @@ def is_core(path: Path) -> bool:
         return False
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
-        return rest[0] not in ("conformance", "drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
+        return rest[0] not in ("drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
     return package in CORES and not (package in ("kv", "registry") and rest[0] == "client")
 
 

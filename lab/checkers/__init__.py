@@ -1,1 +1,1 @@
-"""Operation histories and their checkers, which work for simulated and real systems."""
+"""Checkers of operation histories, for simulated and real systems, and the conformance kit for participants."""

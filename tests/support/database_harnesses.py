@@ -10,9 +10,9 @@ from tests.support.bank import until
 from tests.support.databases import Postgres, XaServer
 from tests.support.dropping_proxy import DroppingProxy
 
+from lab.checkers.conformance import RULES, Harness
 from quorate import transactions
 from quorate.transactions import Branch
-from quorate.transactions.conformance import RULES, Harness
 from quorate.transactions.protocol.flow import Flow, call
 
 SECONDS = 30.0

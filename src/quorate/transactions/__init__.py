@@ -14,7 +14,7 @@ participant's part of a global transaction.
 ``participants.kv``
     Quorate's key-value store.
 ``protocol.participant``
-    The interface for your own participants. ``conformance`` is the kit that tests one.
+    The interface for your own participants. The repository's ``lab.checkers.conformance`` tests one.
 ``sqlalchemy``, ``django``, ``fastapi``
     The framework integrations.
 ``protocol.commit``, ``protocol.recovery``

@@ -4,7 +4,7 @@ import pytest
 from tests.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
 from tests.support.databases import Postgres, XaServer
 
-from quorate.transactions.conformance import Conformance, Harness
+from lab.checkers.conformance import Conformance, Harness
 
 
 class TestPostgres(Conformance):

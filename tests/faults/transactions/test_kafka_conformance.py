@@ -17,11 +17,11 @@ from tests.support.kafka import APACHE, OURS, TIMEOUT_S
 from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.processes import free_ports
 
+from lab.checkers.conformance import RULES, Harness, Rule, hold
+from lab.checkers.conformance.checks import SPACE, Check
 from quorate.common.time_units import SECOND
 from quorate.kafka.protocol import Api, Message
 from quorate.transactions import Branch, ConnectionBrokenError, Kafka, Outcome
-from quorate.transactions.conformance import RULES, Harness, Rule, hold
-from quorate.transactions.conformance.checks import SPACE, Check
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.flow import Flow

@@ -35,11 +35,11 @@ from tests.support.databases import (
 )
 from tests.support.dropping_proxy import DroppingProxy
 
+from lab.checkers.conformance import RULES, Conformance, Harness
 from quorate import transactions
 from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.transactions import Branch, ConfigurationError, Outcome, ParticipantError, VotedNoError
-from quorate.transactions.conformance import RULES, Conformance, Harness
 from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.executors.aio import AsyncExecutor

@@ -2,8 +2,8 @@
 
 Each method may be a plain function, a coroutine function (for the asyncio coordinator), or a generator function that
 yields steps (``flow``). If plain methods block, set ``blocks = True`` in the class. They are then called in threads,
-several at a time, whenever they would delay other work. ``conformance`` is the kit that tests a participant, and
-``examples/folder.py`` is a complete one.
+several at a time, whenever they would delay other work. In the repository, ``lab.checkers.conformance`` tests a
+participant, and ``examples/folder.py`` is a complete one.
 
 The states of a branch are::
 

@@ -18,10 +18,11 @@ from unittest import SkipTest, mock
 import pytest
 from examples.folder import ABORTED, COMMITTED, COMMITTING, PREPARED, Folder
 from tests.support.powerfail import PowerFailures
+from tests.support.processes import ROOT
 
+from lab.checkers.conformance import RULES, BrokenRuleError, Conformance, Harness, broken, hold
 from quorate.errors import UsageError
 from quorate.transactions import Branch, Outcome, Prepared, UnknownBranchError, Vote, VotedNoError
-from quorate.transactions.conformance import RULES, BrokenRuleError, Conformance, Harness, broken, hold
 from quorate.transactions.gtid import new, parse
 from quorate.transactions.protocol.flow import Flow, call
 
@@ -647,12 +648,13 @@ def test_excluded_rules_have_no_test() -> None:
         type("TestMistaken", (TestFolder,), {"without": ["rollback"]})
 
 
-def test_conformance_kit_works_without_pytest() -> None:
+def test_conformance_kit_works_without_pytest_from_another_folder(tmp_path: Path) -> None:
     program = (
-        "import sys; sys.modules['pytest'] = None; from quorate.transactions.conformance import broken, Harness\n"
+        "import sys; sys.modules['pytest'] = None; from lab.checkers.conformance import broken, Harness\n"
         "found = broken(Harness); assert len(found) > 10, found"
     )
-    subprocess.run([sys.executable, "-c", program], check=True)
+    path = os.pathsep.join([str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])])
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=tmp_path, env={**os.environ, "PYTHONPATH": path})
 
 
 def test_interrupted_commit_is_completed_by_next_process(tmp_path: Path) -> None:

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from unittest import SkipTest
 
+from lab.checkers.conformance.harness import Harness
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.transactions import gtid as gtids
-from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.errors import UnknownBranchError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor

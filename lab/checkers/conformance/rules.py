@@ -6,8 +6,7 @@ A function's name is the name of its test, and its docstring is the reason that 
 import time
 from collections.abc import Callable
 
-from quorate.common.time_units import SECOND
-from quorate.transactions.conformance.checks import (
+from lab.checkers.conformance.checks import (
     NAME,
     SPACE,
     TIMEOUT,
@@ -16,7 +15,8 @@ from quorate.transactions.conformance.checks import (
     kept,
     unknown,
 )
-from quorate.transactions.conformance.harness import Harness, offers
+from lab.checkers.conformance.harness import Harness, offers
+from quorate.common.time_units import SECOND
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import NAME_MAX, SPACE_MAX
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote

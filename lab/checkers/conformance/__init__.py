@@ -2,7 +2,7 @@
 
 Example::
 
-    from quorate.transactions.conformance import Conformance, Harness
+    from lab.checkers.conformance import Conformance, Harness
 
     class Mine(Harness):
         def participant(self, name): ...
@@ -31,10 +31,10 @@ from collections.abc import Callable, Sequence
 from typing import ClassVar
 from unittest import SkipTest
 
+from lab.checkers.conformance.checks import BrokenRuleError, Check, CheckFailedError
+from lab.checkers.conformance.harness import Harness
+from lab.checkers.conformance.rules import RULES, Rule
 from quorate.errors import UsageError
-from quorate.transactions.conformance.checks import BrokenRuleError, Check, CheckFailedError
-from quorate.transactions.conformance.harness import Harness
-from quorate.transactions.conformance.rules import RULES, Rule
 
 __all__ = ["RULES", "BrokenRuleError", "Conformance", "Harness", "Rule", "broken", "hold"]
 
