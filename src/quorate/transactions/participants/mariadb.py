@@ -43,8 +43,9 @@ _INNODB_DELAY = 150 * MILLISECOND
 _RELEASE_DELAY = 100 * MILLISECOND
 """The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds.
 
-A user without the PROCESS privilege cannot observe the release: XA RECOVER lists the branch throughout, and the
-connection leaves the process list before it. With that privilege, SHOW ENGINE INNODB STATUS shows it, but not by xid.
+An ordinary user has nothing to poll. The server detaches the xid, frees the user locks and removes the connection from
+the process list (``unlink_thd``), and only then tells InnoDB (``ha_close_connection``). XA RECOVER lists the branch
+throughout. INNODB_TRX and SHOW ENGINE INNODB STATUS show the release, but they need PROCESS and name no xid.
 """
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
