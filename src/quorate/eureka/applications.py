@@ -11,7 +11,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MINUTE
 from quorate.eureka.instance_info import (
     ADDED,
     DELETED,
@@ -26,9 +25,8 @@ from quorate.eureka.xml_codec import element
 from quorate.net.backlog import Backlog
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import CRITICAL, UP, Instance, Key, Node
+from quorate.registry.timings import DELTA_RETENTION
 
-DELTA_RETENTION: Final = 3 * MINUTE
-"""The time for which a change stays in the delta."""
 JSON: Final = "application/json"
 XML: Final = "application/xml"
 _ENCODE_BATCH_SIZE: Final = 20

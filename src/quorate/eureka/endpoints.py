@@ -13,7 +13,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import AclResolver, unauthorized
 from quorate.consul.http.router import after_barrier
 from quorate.eureka.applications import JSON, XML, Applications, Format
@@ -28,6 +28,7 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.registry import Registry
 from quorate.registry.state.records import OUT_OF_SERVICE, Instance
+from quorate.registry.timings import NO_DELTA_AFTER
 
 log = logging.getLogger(__name__)
 
@@ -36,11 +37,6 @@ REPLICATED: Final = "x-netflix-discovery-replication"
 _CLASSES: Final = "com.netflix.eureka.cluster.protocol.ReplicationListResponse"
 _CLASS: Final = "com.netflix.eureka.cluster.protocol.ReplicationInstanceResponse"
 _MALFORMED: Final = "cannot parse request body"
-_NO_DELTA_AFTER: Final = 2 * SECOND
-"""After this time without a leader, a member responds like a Eureka server whose deltas are disabled.
-
-Clients then fetch the whole registry. Without this, py-eureka-client 0.13.3 can hang after an outage.
-"""
 
 
 class _StatusError(Exception):
@@ -179,7 +175,7 @@ class EurekaEndpoints:
         return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))
 
     def _changes(self, call: _Call) -> Result:
-        if self._registry.service.leaderless_ms >= _NO_DELTA_AFTER // MILLISECOND:
+        if self._registry.service.leaderless_ms >= NO_DELTA_AFTER // MILLISECOND:
             return self._error(call.request, 403)
         return _pending(partial(self._applications.changes, call.format), partial(_list_response, call.format))
 

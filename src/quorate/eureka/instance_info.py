@@ -10,9 +10,8 @@ from typing import Any, Final
 from quorate.common.time_units import SECOND
 from quorate.eureka.statuses import SOURCE, UNKNOWN, status
 from quorate.registry.state.records import Instance
+from quorate.registry.timings import LEASE_DURATION, RENEWAL_INTERVAL
 
-RENEWAL_INTERVAL: Final = 30 * SECOND
-LEASE_DURATION: Final = 90 * SECOND
 LOCALHOST: Final = "127.0.0.1"
 
 DATA_CENTER_CLASS: Final = "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"

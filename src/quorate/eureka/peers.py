@@ -16,7 +16,7 @@ from zlib import crc32
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.eureka.applications import Applications
-from quorate.eureka.instance_info import RENEWAL_INTERVAL, app_name, dirty_timestamp
+from quorate.eureka.instance_info import app_name, dirty_timestamp
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError
 from quorate.eureka.settings import Peer
@@ -24,6 +24,7 @@ from quorate.eureka.statuses import PEER, SOURCE
 from quorate.net.http.client import Exchange, ResponseCallback
 from quorate.registry.registry import Registry
 from quorate.registry.state.records import Instance, Key
+from quorate.registry.timings import RENEWAL_INTERVAL
 
 log = logging.getLogger(__name__)
 

@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.common.time_units import SECOND
-from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, LEASE_DURATION, RENEWAL_INTERVAL
+from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS
 from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
 from quorate.registry.state.hosts import node_name
 from quorate.registry.state.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
+from quorate.registry.timings import LEASE_DURATION, RENEWAL_INTERVAL
 
 PORT: Final = 7001
 SECURE_PORT: Final = 7002

@@ -9,7 +9,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Listener
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError, StorageError
 from quorate.kafka.apis.admin.acls import AclApis
 from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
@@ -45,17 +45,12 @@ from quorate.kafka.quorum.member import ControllerMember
 from quorate.kafka.quorum.observer import MetadataObserver
 from quorate.kafka.replication.replica_fetcher import ReplicaFetcherManager
 from quorate.kafka.replication.replica_manager import ReplicaManager
+from quorate.kafka.timings import SHUTDOWN_TIME
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 log = getLogger(__name__)
-
-_SHUTDOWN_TIME = 5 * SECOND
-"""The time for which a stopping broker waits until other brokers have taken over its leaderships.
-
-When a whole cluster stops, no broker may be left to take over.
-"""
 
 
 class KafkaNode:
@@ -320,7 +315,7 @@ class Broker:
             self._node.metadata,
             registration,
             config.get("broker.heartbeat.interval.ms") * MILLISECOND,
-            _SHUTDOWN_TIME,
+            SHUTDOWN_TIME,
             self._unfenced,
             self._node._failed,
         )

@@ -1,6 +1,6 @@
-"""The fixed timings of the quorum and of replication. Those that users can change are broker settings, in ``config``.
+"""The fixed timings of the quorum, replication and the coordinators. Those that users can change are in ``config``.
 
-A value is Apache Kafka's if its description names that setting's default, and otherwise our own.
+The comment after a value names its source in Apache Kafka, or gives the reason for our own choice.
 """
 
 from typing import Final
@@ -8,47 +8,64 @@ from typing import Final
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 
 # Requests to the controllers
-CONTROLLER_TIMEOUT: Final = 30 * SECOND
-"""The time limit of a request to the active controller, with its retries. It is the default ``request.timeout.ms``."""
-CONTROLLER_SILENCE_MAX: Final = 5 * SECOND
+CONTROLLER_TIMEOUT: Final = 30 * SECOND  # Kafka's request.timeout.ms.
+"""The time limit of a request to the active controller, with its retries."""
+CONTROLLER_SILENCE_MAX: Final = 5 * SECOND  # Below broker.session.timeout.ms (9 s), to try another in time.
 """The time without a response after which a controller counts as dead, and the next one is tried."""
-CONTROLLER_BACKOFF: Final = 20 * MILLISECOND
-"""The delay before a request that no controller accepted is retried, unless a new leader appears first.
-
-It is the default ``controller.quorum.retry.backoff.ms``.
-"""
-FAILED_REQUEST_BACKOFF: Final = 1 * SECOND
-"""The delay before a node tries again to join the quorum, or to report its log directories."""
-INITIAL_STATE_TIMEOUT: Final = 2 * SECOND
-"""The timeout for fetching a voter's initial state. It is the default ``controller.quorum.request.timeout.ms``."""
+CONTROLLER_BACKOFF: Final = 20 * MILLISECOND  # Kafka's controller.quorum.retry.backoff.ms.
+"""The delay before a request that no controller accepted is retried, unless a new leader appears first."""
+ERROR_BACKOFF: Final = 1 * SECOND  # Long enough that a lasting error causes little load.
+"""The delay before a node tries again to join the quorum, to report its log directories, or to use a state log."""
+INITIAL_STATE_TIMEOUT: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
+"""The timeout for fetching a voter's initial state."""
 
 # Fetching the metadata log
-METADATA_FETCH_WAIT: Final = 1 * SECOND
-METADATA_FETCH_TIMEOUT: Final = 3 * SECOND
+METADATA_FETCH_WAIT: Final = 1 * SECOND  # An idle broker learns this often whether its controller has a leader.
+METADATA_FETCH_TIMEOUT: Final = 3 * SECOND  # Must exceed METADATA_FETCH_WAIT.
 """The time for which a controller holds an empty fetch, and the longer time after which the broker gives it up."""
-METADATA_FETCH_BACKOFF: Final = 50 * MILLISECOND
+METADATA_FETCH_WAIT_MAX: Final = 5 * SECOND  # Caps the wait that a fetch asks for. Exceeds METADATA_FETCH_WAIT.
+METADATA_FETCH_BACKOFF: Final = 50 * MILLISECOND  # Short against an election, so that all are tried during one.
 """The delay before the next controller is tried."""
-LEADERLESS_MAX: Final = 1 * SECOND
+LEADERLESS_MAX: Final = 1 * SECOND  # Two default election timeouts.
 """The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
-CATCH_UP_MAX: Final = 1 * SECOND
+CATCH_UP_MAX: Final = 1 * SECOND  # Far above a metadata fetch, and far below a client's request.timeout.ms.
 """The longest time for which the response to a forwarded request waits until this broker has seen the change."""
 
 # Broker sessions. Apache Kafka fences only after broker.session.timeout.ms; these make it sooner.
-RECONNECT_GRACE: Final = 200 * MILLISECOND
-"""The time for a broker to reconnect. A live broker reconnects and sends a heartbeat within milliseconds."""
-RECONNECT_GRACE_MAX: Final = 8 * RECONNECT_GRACE
-GRACE_RESET_TIME: Final = 1 * MINUTE
+RECONNECT_GRACE: Final = 200 * MILLISECOND  # A live broker reconnects and sends a heartbeat within milliseconds.
+"""The time for a broker to reconnect."""
+RECONNECT_GRACE_MAX: Final = 8 * RECONNECT_GRACE  # Three doublings, which stay below BROKER_SILENCE_MAX.
+GRACE_RESET_TIME: Final = 1 * MINUTE  # Many sessions, so that a flapping link keeps its longer grace.
 """The time without a false alarm after which the grace period returns to ``RECONNECT_GRACE``."""
-BROKER_SILENCE_MAX: Final = 2500 * MILLISECOND
-"""Longer than the heartbeat interval, so that a broker that can reach this controller is not fenced."""
-SUSPICION_TIME: Final = 1 * SECOND
-"""The time for which a voter whose link has closed is suspected. It is brief, because the voter may be alive."""
-LIFECYCLE_BACKOFF_MIN: Final = 50 * MILLISECOND
-LIFECYCLE_BACKOFF_MAX: Final = 1 * SECOND
+BROKER_SILENCE_MAX: Final = 2500 * MILLISECOND  # Must exceed broker.heartbeat.interval.ms (2 s).
+"""The silence after which a voter's broker is fenced, unless a session timeout is configured."""
+SUSPICION_TIME: Final = 1 * SECOND  # Brief, because the voter may be alive.
+"""The time for which a voter whose link has closed is suspected."""
+LIFECYCLE_BACKOFF_MIN: Final = 50 * MILLISECOND  # Below RECONNECT_GRACE, so that the first retry is in time.
+LIFECYCLE_BACKOFF_MAX: Final = 1 * SECOND  # Below broker.heartbeat.interval.ms (2 s).
 """The bounds of the exponential backoff after a broker's failed registration or heartbeat."""
+SHUTDOWN_TIME: Final = 5 * SECOND  # Below the 10 s after which Docker kills a stopping container.
+"""The time for which a stopping broker waits until other brokers have taken over its leaderships.
+
+When a whole cluster stops, no broker may be left to take over.
+"""
 
 # Replication
-FETCH_BACKOFF_MIN: Final = 20 * MILLISECOND
+FETCH_BACKOFF_MIN: Final = 20 * MILLISECOND  # Kafka always pauses for replica.fetch.backoff.ms (1 s).
 """A follower's first pause after a failed fetch. It doubles up to the configured maximum."""
-UNCLEAN_RECOVERY_TIMEOUT: Final = 5 * SECOND
+UNCLEAN_RECOVERY_TIMEOUT: Final = 5 * SECOND  # Balances the partition's downtime against hearing every replica.
 """The time that a leader waits for absent replicas, unless it knows that it has lost records."""
+FETCH_SESSION_EVICTION: Final = 2 * MINUTE  # Kafka's MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS.
+"""The idle time after which a fetch session may be evicted."""
+
+# Coordinators
+NEW_MEMBER_TIMEOUT: Final = 5 * MINUTE  # Kafka's CLASSIC_GROUP_NEW_MEMBER_JOIN_TIMEOUT_MS.
+"""The time that a new member's JoinGroup may wait.
+
+A member without an id sends no heartbeats, so only this timeout reveals that it is gone.
+"""
+MARKER_BACKOFF: Final = 50 * MILLISECOND  # Short against a change of leader, because consumers wait for markers.
+"""The delay before a transaction marker is sent again, if a partition has no leader or its leader cannot write."""
+VERIFICATION_BACKOFF: Final = 20 * MILLISECOND  # Kafka's add.partitions.to.txn.retry.backoff.ms.
+VERIFICATION_TIMEOUT: Final = 2 * SECOND  # Far below a producer's request.timeout.ms (30 s).
+"""The time for which a leader retries to verify a transaction, such as while its coordinator moves."""

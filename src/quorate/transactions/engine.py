@@ -51,7 +51,7 @@ from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE
+from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 
@@ -62,8 +62,6 @@ ACTIVE, COMMITTING, COMMITTED, ABORTED, IN_DOUBT = "active", "committing", "comm
 PREPARED = "prepared"
 OPEN = (ACTIVE, PREPARED)
 ENDED = (COMMITTED, ABORTED, IN_DOUBT)
-MEASURE_TIMEOUT = 5 * SECOND
-IDENTIFY_TIMEOUT = 5 * SECOND
 CHECK_TIMEOUT = 5 * SECOND
 """The time limit for checking the servers when a coordinator starts."""
 APPLYING_MAX = 16
@@ -208,7 +206,7 @@ class Engine:
         fitting = [one for one in candidates if self._identities.get(one.name) == identity]
         unreachable: dict[str, str] = {}
         if not fitting:
-            found = yield from gather([one.identity() for one in candidates], IDENTIFY_TIMEOUT / SECOND)
+            found = yield from gather([one.identity() for one in candidates], QUERY_TIMEOUT / SECOND)
             for one, result in zip(candidates, found, strict=True):
                 if isinstance(result, Done):
                     self._identities[one.name] = result.value
@@ -354,7 +352,7 @@ class Engine:
         began, databases = time.time(), self.databases
         if not databases:
             return began
-        results = yield from gather([one.clock() for one in databases], MEASURE_TIMEOUT / SECOND)
+        results = yield from gather([one.clock() for one in databases], QUERY_TIMEOUT / SECOND)
         clocks: dict[str, float] = {
             one.name: result.value for one, result in zip(databases, results, strict=True) if isinstance(result, Done)
         }
@@ -373,7 +371,7 @@ class Engine:
                 invoke(f"sweep {name}: measure", self.participants[name], self.participants[name].measure)
                 for name in names
             ],
-            MEASURE_TIMEOUT / SECOND,
+            QUERY_TIMEOUT / SECOND,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
 

@@ -6,10 +6,11 @@ from random import Random
 from tests.support.kafka_logs import VirtualTime
 
 from lab.simulation.engine.scheduler import Scheduler
-from quorate.eureka.applications import DELTA_RETENTION, Applications
+from quorate.eureka.applications import Applications
 from quorate.net.backlog import Backlog
 from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import Instance
+from quorate.registry.timings import DELTA_RETENTION
 
 
 def test_old_changes_are_dropped_without_a_delta_request() -> None:

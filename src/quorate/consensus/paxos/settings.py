@@ -5,15 +5,15 @@ from quorate.errors import UsageError
 
 SID_MAX = 0xFFFF
 
-ELECTION_TIMEOUT = 500 * MILLISECOND
+ELECTION_TIMEOUT = 500 * MILLISECOND  # Above ordinary stalls of a loaded machine, which would depose the leader.
 """The default minimum silence of the leader before an election."""
-_TURN = 50 * MILLISECOND
-_RARE_HEARTBEAT = 125 * MILLISECOND
+_TURN = 50 * MILLISECOND  # Far above a round trip and a flush within one data center.
+_RARE_HEARTBEAT = 125 * MILLISECOND  # A quarter of ELECTION_TIMEOUT.
 """The usual interval between heartbeats, and the one that gives four per ``ELECTION_TIMEOUT``."""
-REDIAL_MIN = 20 * MILLISECOND
-REDIAL_MAX = 500 * MILLISECOND
+REDIAL_MIN = 20 * MILLISECOND  # Below a heartbeat interval, so that a dropped link causes no election.
+REDIAL_MAX = 500 * MILLISECOND  # At most ELECTION_TIMEOUT, so that a member that returns soon hears the leader.
 """The range of the pause before a member is dialled again. The pause doubles with each failure."""
-HANDSHAKE_TIMEOUT = 10 * SECOND
+HANDSHAKE_TIMEOUT = 10 * SECOND  # Generous, because it only frees the connection of a silent peer.
 """The maximum duration of a handshake."""
 
 

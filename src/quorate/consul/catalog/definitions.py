@@ -9,10 +9,11 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.common.address import is_address
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
+from quorate.consul.timings import CHECK_INTERVAL_MIN, REMOVE_AFTER_MIN
 from quorate.registry.health.checks import OUTPUT_MAX
 from quorate.registry.health.http import split_credentials
 from quorate.registry.state.records import (
@@ -30,13 +31,10 @@ from quorate.registry.state.records import (
     Check,
     Instance,
 )
+from quorate.registry.timings import CHECK_TIMEOUT
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
-INTERVAL_MIN: Final = 1 * SECOND
-REMOVE_AFTER_MIN: Final = 1 * MINUTE
-TIMEOUT: Final = 10 * SECOND
-"""The timeout of a check that specifies none."""
 _TIMEOUTS: Final = {SCRIPT: 30 * SECOND}
 META_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
 _META_KEY = re.compile(r"[A-Za-z0-9_-]*")
@@ -353,8 +351,8 @@ def check(fields: Fields, id_: str, name: str, bad_status: str) -> Check:
         kind=kind,
         target=targets.get(kind, ""),
         ttl_ms=-(-ttl // 1_000_000) if kind == TTL else 0,
-        interval_ms=max(interval, INTERVAL_MIN) // MILLISECOND if is_periodic else 0,
-        timeout_ms=max((timeout if timeout > 0 else _TIMEOUTS.get(kind, TIMEOUT)) // MILLISECOND, 1)
+        interval_ms=max(interval, CHECK_INTERVAL_MIN) // MILLISECOND if is_periodic else 0,
+        timeout_ms=max((timeout if timeout > 0 else _TIMEOUTS.get(kind, CHECK_TIMEOUT)) // MILLISECOND, 1)
         if is_periodic
         else 0,
         remove_after_ms=max(remove_after, REMOVE_AFTER_MIN // MILLISECOND) if remove_after > 0 else NEVER,

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.time_units import SECOND
 from quorate.consul.dns.settings import DnsSettings
-from quorate.consul.http.limits import RECONNECT_TIMEOUT
+from quorate.consul.timings import RECONNECT_TIMEOUT
 
 Address = tuple[str, int]
 """An IP address without brackets, and a port."""

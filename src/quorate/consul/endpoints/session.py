@@ -32,7 +32,8 @@ from quorate.consul.kv.json import (
     session_json,
     session_meta,
 )
-from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.timings import SESSION_TTL_MAX
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredLease
 from quorate.kv.server.service import KvService
@@ -144,11 +145,9 @@ class SessionEndpoints:
         except ValueError as error:
             raise HttpError(500, f"Session TTL '{text}' invalid: {error}") from None
         minimum = self._settings.session_ttl_min
-        if ttl and not minimum <= ttl <= TTL_MAX:
-            raise HttpError(
-                500,
-                f"Invalid Session TTL '{ttl}', must be between [{format_duration(minimum)}={format_duration(TTL_MAX)}]",
-            )
+        if ttl and not minimum <= ttl <= SESSION_TTL_MAX:
+            limits = f"{format_duration(minimum)}={format_duration(SESSION_TTL_MAX)}"
+            raise HttpError(500, f"Invalid Session TTL '{ttl}', must be between [{limits}]")
         return ttl
 
     def destroy(self, request: Request, rest: str) -> Pending:

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from quorate.common.time_units import DAY
-
 EUREKA_PATH: Final = "/eureka/"
 EUREKA_BODY_MAX: Final = 8 << 20
 """Eureka's peers send up to 250 instances at once."""
@@ -15,5 +13,3 @@ SNAPSHOT_MAX: Final = 1 << 30
 """The size limit of a snapshot's compressed file, in bytes."""
 CLIENT_SNAPSHOT_MAX: Final = 32 << 20
 """The limit for a restore through a client agent, which must accept the file before it knows the token."""
-RECONNECT_TIMEOUT: Final = 3 * DAY
-"""The default time for which a failed agent's node stays in the catalog."""

@@ -1,14 +1,12 @@
 """The query parameters that many endpoints share: indexes, wait times, consistency modes and the datacenter."""
 
 from quorate.common.go_duration import parse_duration
-from quorate.common.time_units import MINUTE
 from quorate.consul.errors import HttpError
+from quorate.consul.timings import WAIT_DEFAULT, WAIT_MAX
 from quorate.net.http.message import Request
 
 NODE_HEADER = "x-quorate-node"
 """The header in which an agent names its node when it forwards a request."""
-WAIT_DEFAULT = 5 * MINUTE
-WAIT_MAX = 10 * MINUTE
 STALE = (1 << 63) - 1
 _ENTERPRISE = (("ns", "X-Consul-Namespace", "Namespaces"), ("partition", "X-Consul-Partition", "Partitions"))
 BOOLEANS = {

@@ -1,9 +1,7 @@
 """The settings of a server that clients of its keys and sessions notice, with Consul's names."""
 
-from quorate.common.time_units import DAY, SECOND
+from quorate.consul.timings import SESSION_TTL_MIN
 
-TTL_MIN_DEFAULT = 10 * SECOND
-TTL_MAX = 1 * DAY
 SIZE_DEFAULT = 512 << 10
 
 
@@ -16,6 +14,6 @@ class ConsulSettings:
         kv_max_value_size: int = SIZE_DEFAULT,
         txn_max_req_len: int = SIZE_DEFAULT,
     ) -> None:
-        self.session_ttl_min = session_ttl_min or TTL_MIN_DEFAULT
+        self.session_ttl_min = session_ttl_min or SESSION_TTL_MIN
         self.kv_max_value_size = kv_max_value_size
         self.txn_max_req_len = max(txn_max_req_len, kv_max_value_size)

@@ -11,12 +11,11 @@ from typing import Final
 from zlib import crc32
 
 from quorate.common.address import join_host_port
-from quorate.common.time_units import DAY, MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.http.limits import RECONNECT_TIMEOUT
 from quorate.consul.rpc.member import ALIVE, FAILED, LEFT, AgentMember
 from quorate.consul.rpc.protocol import AGENT
-from quorate.consul.timings import SERF_TTL
+from quorate.consul.timings import REAP_INTERVAL, RECONNECT_TIMEOUT, SERF_TTL, TOMBSTONE_RETENTION
 from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Transaction
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, TTL, Check, Instance, Key, Node
 from quorate.registry.state.rows import Document, Table
@@ -34,9 +33,7 @@ _SERF: Final = Check(
     ttl_ms=SERF_TTL // MILLISECOND,
     definition={"type": ""},
 )
-_TOMBSTONE_RETENTION: Final = 1 * DAY
 _TOMBSTONES_MAX: Final = 500
-_REAP_INTERVAL: Final = 15 * SECOND
 
 
 def member_of(node: Node | None) -> AgentMember | None:
@@ -156,7 +153,7 @@ class AgentMembership:
 
     def _tombstones(self) -> dict[str, Document]:
         """Return the agents that left within a day, oldest first."""
-        oldest = self._env.wall_ms() - _TOMBSTONE_RETENTION // MILLISECOND
+        oldest = self._env.wall_ms() - TOMBSTONE_RETENTION // MILLISECOND
         recent = [(name, one) for name, one in self._left.items() if one["at"] > oldest]
         return dict(sorted(recent, key=lambda item: item[1]["ModifyIndex"]))
 
@@ -245,7 +242,7 @@ class AgentMembership:
         """On the leader, remove the failed nodes whose ID a live agent has, or that have been failed for too long."""
         if self._registry.stopped:
             return
-        self._env.call_at(self._env.next_period(_REAP_INTERVAL), self._reap)
+        self._env.call_at(self._env.next_period(REAP_INTERVAL), self._reap)
         if not self._registry.service.leading:
             return
         live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}

@@ -12,13 +12,13 @@ from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
 from quorate.common.time_units import SECOND
 from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError
+from quorate.consul.timings import HANDSHAKE_TIMEOUT
 
 log = logging.getLogger(__name__)
 
 _PROTOCOL: Final = int.from_bytes(b"agent")
 """The handshake's cluster id. It keeps a proof from being valid on another kind of port with the same key."""
 _DIALLER, _LISTENER = 1, 2
-_ACCEPT_TIMEOUT: Final = 10 * SECOND
 _WARNING_INTERVAL: Final = 10 * SECOND
 _MISMATCH: Final = "the gossip key does not match, expected the same `encrypt` on all agents"
 _FORBIDDEN: Final = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\n\r\n%b" % (len(_MISMATCH), _MISMATCH.encode())
@@ -39,7 +39,7 @@ class _KeyedEnvironment(DelegatingEnvironment):
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
         def gate() -> Handler:
-            return _Gate(self.inner, self._handshake(_LISTENER, 0), _ACCEPT_TIMEOUT, accept, self._refused)
+            return _Gate(self.inner, self._handshake(_LISTENER, 0), HANDSHAKE_TIMEOUT, accept, self._refused)
 
         return self.inner.listen(host, port, gate, backlog, members=members)
 

@@ -17,6 +17,7 @@ from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
 from quorate.consul.timings import DEAD_AFTER
 from quorate.errors import QuorateError
+from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Registry
 from quorate.registry.state.rows import Document, Table
@@ -29,7 +30,6 @@ _VOTERS_MIN: Final = 3
 _CATCH_UP_TIMEOUT: Final = 1 * MINUTE
 _SHORT_CATCH_UP_TIMEOUT: Final = 1 * SECOND
 _REMOVE_PATH: Final = "/remove"
-_REMOVE_TIMEOUT: Final = 7 * SECOND
 _RETRY_DELAY: Final = 100 * MILLISECOND
 _REFUSED, _RETRY = 409, 503
 _CANNOT_REMOVE: Final = "the server cannot be removed"
@@ -219,7 +219,7 @@ class Autopilot:
 
     def remove(self, id_: str, done: Callable[[str], None]) -> None:
         """Remove a server. ``done`` receives an error text, or an empty one once this server's list shows that."""
-        deadline = self._env.now() + _REMOVE_TIMEOUT
+        deadline = self._env.now() + HOLD_TIMEOUT
         self._attempt(id_, deadline, done)
 
     def leave(self, done: Callable[[str], None]) -> None:
@@ -250,7 +250,7 @@ class Autopilot:
             self._remove_here(id_, responded)
         else:
             request = self._membership.discovery.request
-            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT, responded)
+            request(leader.address, _REMOVE_PATH, id_.encode(), HOLD_TIMEOUT, responded)
 
     def _forwarded(self, request: Request) -> Pending:
         pending = Pending()

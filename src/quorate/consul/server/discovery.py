@@ -12,10 +12,10 @@ from typing import Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
 from quorate.common.environment import Environment
-from quorate.common.time_units import SECOND
 from quorate.consul.server import state as records
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Status
+from quorate.consul.timings import FORGET_AFTER, JOIN_INTERVAL, STATUS_INTERVAL, STATUS_TIMEOUT
 from quorate.net.http.client import Exchange, ResponseCallback
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, not_found
 from quorate.net.http.server import HttpServer
@@ -24,14 +24,8 @@ log = logging.getLogger(__name__)
 
 ADDRESS_PATH: Final = "/quorate/v1/server-address"
 """The path on the agent port whose response is the "host:port" of the server port."""
-INTERVAL: Final = 1 * SECOND
-FORGET_AFTER: Final = 30 * SECOND
-"""A server that is not a voter is forgotten after this time without a response."""
 _STATUS_PATH: Final = "/status"
-_TIMEOUT: Final = 3 * SECOND
-_STATUS_AGE_MAX: Final = 2 * INTERVAL + _TIMEOUT
-_JOIN_INTERVAL: Final = 30 * SECOND
-"""The interval between requests to a join address while the server is healthy."""
+_STATUS_AGE_MAX: Final = 2 * STATUS_INTERVAL + STATUS_TIMEOUT
 _STATUS_BYTES_MAX: Final = 256 << 10
 _PEERS_MAX: Final = 64
 
@@ -59,7 +53,7 @@ class Discovery:
         agents: The environment for connections to agent ports.
         multiplexer: The server port.
         own: Returns this server's status.
-        changed: Called after each poll, and at least every ``INTERVAL``.
+        changed: Called after each poll, and at least every ``STATUS_INTERVAL``.
     """
 
     def __init__(
@@ -133,7 +127,7 @@ class Discovery:
             self.add(text)
             done("")
 
-        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT, responded)
+        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", STATUS_TIMEOUT, responded)
 
     def request(self, address: str, path: str, body: bytes, timeout: int, callback: ResponseCallback) -> None:
         """Send a request to a handler in the ``routes`` of the server at ``address``."""
@@ -146,10 +140,10 @@ class Discovery:
 
     def _tick(self) -> None:
         now, own = self._env.now(), self._own()
-        self._timer = self._env.call_at(self._env.next_period(INTERVAL), self._tick)
+        self._timer = self._env.call_at(self._env.next_period(STATUS_INTERVAL), self._tick)
         for join, due in self._joins.items():
             if join not in self._joining and (now >= due or not own.healthy):
-                self._joins[join] = now + _JOIN_INTERVAL
+                self._joins[join] = now + JOIN_INTERVAL
                 self._joining[join] = self.join(join, partial(self._joined, join))
         voters = [contact.address for contact in own.state.contacts]
         for address, peer in list(self.peers.items()):
@@ -196,7 +190,7 @@ class Discovery:
                 _STATUS_PATH,
                 (),
                 body,
-                _TIMEOUT,
+                STATUS_TIMEOUT,
                 callback,
                 _STATUS_BYTES_MAX,
                 keep=True,

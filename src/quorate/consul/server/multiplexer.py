@@ -7,14 +7,12 @@ server's random ID, so an address that now belongs to another server, or to an e
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorate.common.address import split_host_port
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
-from quorate.common.time_units import SECOND
-
-_HEADER_TIMEOUT: Final = 10 * SECOND
+from quorate.consul.timings import HANDSHAKE_TIMEOUT
 
 
 class Channel(IntEnum):
@@ -126,7 +124,7 @@ class _Incoming:
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
-        self._timer = self._env.call_at(self._env.now() + _HEADER_TIMEOUT, connection.abort)
+        self._timer = self._env.call_at(self._env.now() + HANDSHAKE_TIMEOUT, connection.abort)
 
     def received(self, data: bytes) -> None:
         if self._handler is not None:

@@ -14,11 +14,11 @@ session with id 0, which the client does not know of, and each request is compar
 from typing import TYPE_CHECKING, Protocol
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MINUTE
 from quorate.kafka.controller.topics import NAME_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch.request import BY_ID_FROM, PARTITIONS_MAX, FetchPartition, FetchRequest
 from quorate.kafka.protocol.fetch.response import FetchedPartition
+from quorate.kafka.timings import FETCH_SESSION_EVICTION
 
 if TYPE_CHECKING:
     from quorate.kafka.network.request import RequestChannel
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 FINAL_EPOCH = -1
 """The session epoch of a request that wants no session, or closes one."""
-_EVICTION_TIME = 2 * MINUTE
-"""The idle time after which a session may be evicted (``min.incremental.fetch.session.eviction.ms``)."""
 _EPOCH_MAX = (1 << 31) - 1
 _PER_CONNECTION = 4
 """The maximum sessions of one connection. A client needs only one. A new session evicts the oldest."""
@@ -276,7 +274,7 @@ class FetchSessionCache:
         """Return an id for a new session, or 0 if the cache is full."""
         if len(self._sessions) >= self._max_sessions:
             oldest = next(iter(self._sessions.values()), None)
-            if oldest is None or self._env.now() - oldest.used_at < _EVICTION_TIME:
+            if oldest is None or self._env.now() - oldest.used_at < FETCH_SESSION_EVICTION:
                 return 0
             self._end(oldest.id)
         while True:

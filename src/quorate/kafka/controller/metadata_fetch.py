@@ -15,7 +15,7 @@ from itertools import islice
 from struct import Struct
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.terms import TermHistory
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
@@ -23,6 +23,7 @@ from quorate.kafka.metadata.position import MetadataPosition, position_of, unpac
 from quorate.kafka.metadata.snapshot import snapshot
 from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
+from quorate.kafka.timings import METADATA_FETCH_WAIT_MAX
 
 TOPIC = "__cluster_metadata"
 TOPIC_ID = bytes(15) + b"\x01"
@@ -35,7 +36,6 @@ KRAFT_SNAPSHOT = -1
 """The snapshot end offset that requests Apache Kafka's metadata on this controller (``quorum.initial_state``)."""
 _CHUNKS_PER_TURN = 3
 """The number of chunks of a snapshot to encode in one turn of the event loop. Each takes about 10 ms."""
-_WAIT_MAX = 5 * SECOND
 _NOT_REPORTED = -2
 
 
@@ -140,7 +140,7 @@ class MetadataFetchApis:
         if has_data or self._reported[connection] != self._leader():
             self._end(waiting)
             return
-        wait = min(max(message["max_wait_ms"], 0) * MILLISECOND, _WAIT_MAX)
+        wait = min(max(message["max_wait_ms"], 0) * MILLISECOND, METADATA_FETCH_WAIT_MAX)
         waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._expire(waiting))
         self._waiting[waiting] = None
 

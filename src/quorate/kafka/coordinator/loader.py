@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
-from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.writer import HighWatermarkWaiter
@@ -16,6 +15,7 @@ from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import BatchHeader, Record, batches, check_crc, records
 from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.timings import ERROR_BACKOFF
 
 log = getLogger(__name__)
 
@@ -23,8 +23,6 @@ RECORDS_PER_TURN = 500
 """The number of records to replay before yielding to the event loop."""
 BYTES_PER_TURN = 128 << 10
 """The same limit in bytes, because one record can hold all members of a classic group."""
-RETRY_BACKOFF = 1 * SECOND
-"""The delay before the next attempt after an error."""
 _DECOMPRESSED_MAX = 100 << 20
 """The maximum size of a batch after decompression, in bytes."""
 
@@ -128,4 +126,4 @@ class CoordinatorLoader:
 
     def _fail(self, error: Exception) -> None:
         log.error("%s-%d cannot be loaded: %s", self._replica.log.topic, self._replica.log.partition, error)
-        self._timer = self._env.call_at(self._env.now() + RETRY_BACKOFF, self._start)
+        self._timer = self._env.call_at(self._env.now() + ERROR_BACKOFF, self._start)

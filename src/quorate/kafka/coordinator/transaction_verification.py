@@ -10,7 +10,6 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
@@ -18,12 +17,10 @@ from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.timings import VERIFICATION_BACKOFF, VERIFICATION_TIMEOUT
 
 VERSION = 5
 """The version of AddPartitionsToTxn to send."""
-RETRY_BACKOFF = 20 * MILLISECOND
-RETRY_TIMEOUT = 2 * SECOND
-"""The time for which the leader retries, for example while the coordinator moves or a marker cannot be written."""
 
 _RETRIABLE = (
     ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -174,8 +171,8 @@ class AddPartitionsToTxnManager:
 
     def _decide(self, verification: _Verification, code: ErrorCode) -> None:
         now = self._env.now()
-        if code in _RETRIABLE and now - verification.since < RETRY_TIMEOUT:
-            self._env.call_at(now + RETRY_BACKOFF, lambda: self._route(verification))
+        if code in _RETRIABLE and now - verification.since < VERIFICATION_TIMEOUT:
+            self._env.call_at(now + VERIFICATION_BACKOFF, lambda: self._route(verification))
         else:
             self._writes.submit(verification.producer_id, partial(verification.callback, code), reports=False)
 

@@ -11,7 +11,7 @@ from quorate.common.environment import Environment, Timer
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.timings import CONTROLLER_TIMEOUT, FAILED_REQUEST_BACKOFF
+from quorate.kafka.timings import CONTROLLER_TIMEOUT, ERROR_BACKOFF
 
 log = getLogger(__name__)
 
@@ -55,7 +55,7 @@ class AutoJoiner:
         if reason and reason != self._last_failure:
             log.warning("this node has not joined the controller quorum yet: %s", reason)
         self._last_failure = reason
-        self._timer = self._env.call_at(self._env.now() + FAILED_REQUEST_BACKOFF, self.start)
+        self._timer = self._env.call_at(self._env.now() + ERROR_BACKOFF, self.start)
 
     def _added(self, response: Message) -> None:
         code = response["error_code"]

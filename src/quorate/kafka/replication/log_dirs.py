@@ -29,7 +29,7 @@ from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.schema import ZERO_UUID
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.timings import CONTROLLER_TIMEOUT, FAILED_REQUEST_BACKOFF
+from quorate.kafka.timings import CONTROLLER_TIMEOUT, ERROR_BACKOFF
 
 log = getLogger(__name__)
 
@@ -256,7 +256,7 @@ class LogDirManager:
             if isinstance(response, KafkaError) or response["error_code"]:
                 self._unreported = {**unreported, **self._unreported}
                 env = self._replicas.env
-                env.call_at(env.now() + FAILED_REQUEST_BACKOFF, self._schedule_report)
+                env.call_at(env.now() + ERROR_BACKOFF, self._schedule_report)
             elif self._unreported:
                 self._schedule_report()
 

@@ -18,7 +18,7 @@ from quorate.kv.server.service import KvService
 
 OUTCOME_UNKNOWN = "rpc error making call: leadership lost while committing log"
 """Consul's text for a write that may or may not be applied."""
-TIMEOUT = 10 * SECOND
+TIMEOUT = 10 * SECOND  # Exceeds the HOLD_TIMEOUT for which the leader may hold the request.
 _SWEEP = 250 * MILLISECOND
 """The interval between checks for overdue responses."""
 _CONNECT_TIMEOUT = 2 * SECOND

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -22,11 +22,9 @@ from quorate.registry.client.locks import Lock
 from quorate.registry.client.records import ServiceInstance, instances_of
 from quorate.registry.client.registration import Registration
 from quorate.registry.client.semaphores import Semaphore, holders
+from quorate.registry.timings import QUERY_WAIT
 
 log = logging.getLogger(__name__)
-
-_WAIT: Final = 30 * SECOND
-"""The wait time of a blocking query. It bounds how long a hung member goes unnoticed."""
 
 
 class Client:
@@ -243,7 +241,7 @@ class Client:
         if index:
             query["index"] = index
         path = f"/v1/health/service/{escaped(service)}"
-        wait = _WAIT / SECOND if index else 0.0
+        wait = QUERY_WAIT / SECOND if index else 0.0
         return require_registry(await self._transport.request("GET", path, query, seconds=self.timeout, wait=wait))
 
 

@@ -16,6 +16,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.registry.client.errors import LockTimeoutError, RegistryError, RequestRejectedError
 from quorate.registry.client.http import Response, Transport, escaped
+from quorate.registry.timings import QUERY_WAIT
 
 log = logging.getLogger(__name__)
 
@@ -24,7 +25,6 @@ FLAGS: Final = 0x2DDCCBC058A50C18
 _SAFE_FRACTION: Final = 0.99
 """The fraction of the TTL that the client relies on. The rest allows for clock drift."""
 _RENEWALS_PER_TTL: Final = 3
-_WAIT: Final = 30 * SECOND
 _PAUSE: Final = 1 * SECOND
 """The delay between attempts during a lock delay, which follows when a holder's session ends without a release."""
 
@@ -164,7 +164,7 @@ class Lock:
         if not _held(response):
             await asyncio.sleep(_PAUSE / SECOND)
         while _held(response) and not self.lost.is_set():
-            response = await self._request("GET", self._path, {"index": response.index}, wait=_WAIT / SECOND)
+            response = await self._request("GET", self._path, {"index": response.index}, wait=QUERY_WAIT / SECOND)
             self._expect_lock(response)
 
     def _expect_lock(self, key: Response) -> None:
@@ -211,7 +211,7 @@ class Lock:
     async def _holds(self, index: int) -> tuple[bool, int]:
         """Block until the key may have changed since ``index``. Return whether the lock is held, and the new index."""
         query: dict[str, object] = {"consistent": "", "index": index}
-        response = await self._request("GET", self._path, query, wait=_WAIT / SECOND)
+        response = await self._request("GET", self._path, query, wait=QUERY_WAIT / SECOND)
         return not response.missing and response.json()[0].get("Session") == self._session, response.index
 
 

@@ -13,10 +13,10 @@ from quorate.common.time_units import SECOND
 from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.http import Response, Transport
 from quorate.registry.client.locks import Lock
+from quorate.registry.timings import QUERY_WAIT
 
 FLAGS: Final = 0xE0F69A2BAA414DE0
 """The flags that mark a key as part of a semaphore (``SemaphoreFlagValue`` in Consul's Go client)."""
-_WAIT: Final = 30 * SECOND
 
 
 class _State(NamedTuple):
@@ -55,7 +55,7 @@ class Semaphore(Lock):
         """Read the semaphore's keys. Raises RequestRejectedError if they belong to an exclusive lock."""
         query = {"recurse": "", **({"index": index} if index else {}), **query}
         return _state(
-            self.name, await self._request("GET", f"{self.folder}/", query, wait=_WAIT / SECOND if index else 0)
+            self.name, await self._request("GET", f"{self.folder}/", query, wait=QUERY_WAIT / SECOND if index else 0)
         )
 
     async def _write(self, state: _State, holders: tuple[str, ...]) -> bool:

@@ -11,12 +11,12 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.health.grpc import ALPN, GrpcCheck, PingCheck
 from quorate.registry.health.http import HttpCheck
 from quorate.registry.state.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.timings import CHECK_TIMEOUT
 
 KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
 _START_JITTER: Final = 1 * SECOND
 """The first run has a random delay of up to this time, because many checks may be registered at once."""
 _INTERVAL_MIN: Final = 100 * MILLISECOND
-_TIMEOUT: Final = 10 * SECOND
 
 Secured = Callable[[Mapping[str, Any], str], Environment]
 """Returns an environment that connects over TLS.
@@ -147,7 +147,7 @@ class _Probe:
 
     @property
     def _timeout(self) -> int:
-        return self.check.timeout_ms * MILLISECOND or _TIMEOUT
+        return self.check.timeout_ms * MILLISECOND or CHECK_TIMEOUT
 
     def _connect(self) -> None:
         """Start a TCP, gRPC or HTTP/2 ping check. Raises ValueError."""

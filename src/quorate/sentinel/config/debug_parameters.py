@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from itertools import zip_longest
 
+from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.protocol.resp import CommandError
+from quorate.sentinel.timings import DOWN_AFTER, FAILOVER_TIMEOUT
 
 
 class DebugParameters:
@@ -18,8 +20,8 @@ class DebugParameters:
         """The period of ODOWN queries about a master that stays down."""
         self.publish_period = 2000
         """The period of hellos."""
-        self.default_down_after = 30_000
-        self.default_failover_timeout = 180_000
+        self.default_down_after = DOWN_AFTER // MILLISECOND
+        self.default_failover_timeout = FAILOVER_TIMEOUT // MILLISECOND
         """This and ``default_down_after`` apply to masters that are added later."""
         self.tilt_trigger = 2000
         self.tilt_period = 30_000

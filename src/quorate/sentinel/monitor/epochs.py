@@ -7,11 +7,11 @@ epoch at the limit. The bound therefore follows the clock, and grows faster than
 from logging import getLogger
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MINUTE
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.timings import REPORT_INTERVAL
 
 log = getLogger(__name__)
 
@@ -19,7 +19,6 @@ _PER_MILLISECOND = 1000
 """The growth of the bound: five times the largest ``election.EPOCH_LEAP`` per ``election.FORCED_VOTE_TIMEOUT``."""
 _BOUND_MIN = 1 << 32
 """The headroom for legitimate epochs on a host whose clock was never set."""
-_WARNING_INTERVAL = 1 * MINUTE
 
 
 def highest_epoch(wall_ms: int) -> int:
@@ -43,7 +42,7 @@ class Epochs:
         if epoch <= highest:
             return True
         now = self._env.now()
-        if kind not in self._warned_at or now - self._warned_at[kind] >= _WARNING_INTERVAL:
+        if kind not in self._warned_at or now - self._warned_at[kind] >= REPORT_INTERVAL:
             self._warned_at[kind] = now
             log.warning(
                 "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in "

@@ -8,18 +8,17 @@ from collections.abc import Mapping
 from logging import getLogger
 
 from quorate.common.address import is_address
-from quorate.common.time_units import MINUTE
 from quorate.sentinel.config.identifiers import is_host, is_run_id
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.instances import Master, Sentinel
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.topology import Topology
+from quorate.sentinel.timings import REPORT_INTERVAL
 
 log = getLogger(__name__)
 
 HELLO_CACHE_MAX = 20_000
-_WARNING_INTERVAL = 1 * MINUTE
 
 
 class HelloHandler:
@@ -91,7 +90,7 @@ class HelloHandler:
     def _warn_invalid(self, payload: bytes) -> None:
         now = self._env.now()
         if now >= self._next_warning_at:
-            self._next_warning_at = now + _WARNING_INTERVAL
+            self._next_warning_at = now + REPORT_INTERVAL
             log.warning("invalid hello %.400r, expected IP,PORT,ID,EPOCH,MASTER-NAME,IP,PORT,EPOCH", payload)
 
     def _sender(self, master: Master, runid: str, host: str, port: int) -> Sentinel | None:

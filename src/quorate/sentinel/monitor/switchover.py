@@ -24,6 +24,7 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.common.time_units import MILLISECOND
+from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
@@ -44,14 +45,12 @@ from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
-from quorate.sentinel.timings import HELLO_PROPAGATION, PAUSE_MAX, RECONNECT_TIMEOUT, REPEAT_WINDOW, REPLY_TIMEOUT
 
 log = getLogger(__name__)
 
 PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
 """The ways of handing over, as the log describes them."""
-POLL_INTERVAL = 2 * MILLISECOND
 RELEASE_TRIES = 200
 
 
@@ -122,7 +121,7 @@ class Switchover:
     def _just_replaced(self, replica: RedisReplica) -> bool:
         """Return whether the server was the master a moment ago. It is probably about to stop."""
         master = self._master
-        return replica.address == master.former_address and self._env.now() < master.switched_at + REPEAT_WINDOW
+        return replica.address == master.former_address and self._env.now() < master.switched_at + timings.REPEAT_WINDOW
 
     def would_undo(self, found: list[RedisReplica]) -> bool:
         """Return whether a working master could hand over only to the server that it has just replaced."""
@@ -162,8 +161,8 @@ class Switchover:
 
     def _pause_limit_ms(self) -> int:
         master = self._master
-        pause_ms = max(master.down_after_ms // 2, 0 if self._coordinated else REPLY_TIMEOUT // MILLISECOND)
-        return min(PAUSE_MAX // MILLISECOND, pause_ms, master.config.failover_timeout_ms)
+        pause_ms = max(master.down_after_ms // 2, 0 if self._coordinated else timings.REPLY_TIMEOUT // MILLISECOND)
+        return min(timings.PAUSE_MAX // MILLISECOND, pause_ms, master.config.failover_timeout_ms)
 
     def _deadline(self) -> int:
         return self._master.failover_state_changed_at + self._pause_limit_ms() * MILLISECOND
@@ -173,7 +172,7 @@ class Switchover:
         state, env = self._state, self._env
         name = "it" if server is self._master else server.address
         late = "it does not respond" if server is self._master else f"{name} lags too far behind"
-        due = min(self._deadline(), env.now() + REPLY_TIMEOUT)
+        due = min(self._deadline(), env.now() + timings.REPLY_TIMEOUT)
         state.step_at(max(due, env.now()), lambda: self.give_up(late))
         timer = state.timer
 
@@ -183,8 +182,8 @@ class Switchover:
             state.cancel_step()
             if reply is not LOST:
                 then(reply)
-            elif env.now() < min(self._deadline(), server.link.ping_since + RECONNECT_TIMEOUT):
-                state.step_at(env.now() + POLL_INTERVAL, self._resume)
+            elif env.now() < min(self._deadline(), server.link.ping_since + timings.RECONNECT_TIMEOUT):
+                state.step_at(env.now() + timings.CATCH_UP_POLL, self._resume)
             else:
                 self.give_up(f"the connection to {name} is lost")
 
@@ -287,7 +286,7 @@ class Switchover:
         elif self._env.now() >= self._deadline():
             self.give_up(f"{replica.address} lags too far behind")
         else:
-            delay = POLL_INTERVAL if replica.info_at > master.info_at else 0
+            delay = timings.CATCH_UP_POLL if replica.info_at > master.info_at else 0
             self._state.step_at(self._env.now() + delay, lambda: self._info(replica, self._catch_up))
 
     def _confirm(self, replid: str, offset: int) -> None:
@@ -335,7 +334,7 @@ class Switchover:
 
         def done(error: ReplyError | None) -> None:
             if error is LOST and tries:
-                env.call_at(env.now() + HELLO_PROPAGATION, retry)
+                env.call_at(env.now() + timings.HELLO_PROPAGATION, retry)
             else:
                 self._refresh_master()
 
@@ -370,4 +369,4 @@ class Switchover:
                 self._close_clients(link, paused, tries - 1)
 
         env = self._env
-        env.call_at(env.now() + HELLO_PROPAGATION, close)
+        env.call_at(env.now() + timings.HELLO_PROPAGATION, close)

@@ -10,8 +10,7 @@ from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
-
-CHECK_INTERVAL = 100 * MILLISECOND
+from quorate.sentinel.timings import TILT_CHECK_INTERVAL
 
 
 class Tilt:
@@ -40,7 +39,7 @@ class Tilt:
     def _on_timer(self) -> None:
         self.beat()
         env = self._env
-        self._timer = env.call_at(env.next_period(CHECK_INTERVAL), self._on_timer)
+        self._timer = env.call_at(env.next_period(TILT_CHECK_INTERVAL), self._on_timer)
 
     def beat(self) -> bool:
         """Enter or leave TILT mode, based on the time since the last call. Return whether this sentinel may act."""

@@ -14,14 +14,14 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
 from quorate.common.time_units import SECOND
-from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, REQUEST_TIMEOUT, DatabaseLog
+from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, DatabaseLog
 from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Listed, Outcome, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
-from quorate.transactions.protocol.timings import SWEEP_TIMEOUT
+from quorate.transactions.protocol.timings import QUERY_TIMEOUT, SWEEP_TIMEOUT
 
 log = logging.getLogger("quorate.transactions")
 
@@ -129,7 +129,7 @@ class LossCheck:
 
         Return the error of each participant that has prevented this. The caller must then delete no decisions.
         """
-        incarnation = yield from with_timeout(REQUEST_TIMEOUT / SECOND, self._log.last_resource.incarnation())
+        incarnation = yield from with_timeout(QUERY_TIMEOUT / SECOND, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
         time = yield from now()
         server = _Server(time) if register is None else _Server(**json.loads(register.value))

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, ParamSpec, cast
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import ConflictError, LockedError
@@ -24,11 +24,11 @@ from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
+from quorate.transactions.protocol.timings import STORE_TIMEOUT_MIN
 
 Arguments = ParamSpec("Arguments")
 
 _CHUNK = 250
-_TIMEOUT_MIN = 50 * MILLISECOND
 
 
 class KvWrites:
@@ -100,7 +100,7 @@ class KvLog:
                 conditions += attached_writes.conditions
                 writes += attached_writes.writes
                 left = record.gtid.deadline - (yield from now())
-                named = {"timeout": max(left, _TIMEOUT_MIN / SECOND), "transaction": record.gtid.text}
+                named = {"timeout": max(left, STORE_TIMEOUT_MIN / SECOND), "transaction": record.gtid.text}
             try:
                 yield from self._call("commit", self._store.commit, conditions, writes, **named)
                 return record

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.coordinator import AsyncCoordinatorClient
@@ -26,10 +26,9 @@ from quorate.transactions.gtid import check_name, parse
 from quorate.transactions.logs.kv import Arguments
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.protocol.timings import QUERY_TIMEOUT, STORE_TIMEOUT_MIN
 from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
-REQUEST_TIMEOUT = 5 * SECOND
-_TIMEOUT_MIN = 50 * MILLISECOND
 _TIDY_INTERVAL = 1 * MINUTE
 """The store deletes outcomes in steps of one minute."""
 _OUTCOMES = {
@@ -119,8 +118,8 @@ class Kv(Participant):
     def _call(
         self, point: str, method: Callable[Arguments, Any], *arguments: Arguments.args, **named: Arguments.kwargs
     ) -> Flow[Any]:
-        """Call a method of the client, by default with a timeout of ``REQUEST_TIMEOUT``."""
-        named.setdefault("timeout", REQUEST_TIMEOUT / SECOND)
+        """Call a method of the client, by default with a timeout of ``QUERY_TIMEOUT``."""
+        named.setdefault("timeout", QUERY_TIMEOUT / SECOND)
         function = partial(method, *arguments, **named)
         return call(f"{self.name}: {point}", function, blocks=isinstance(self.client, Client))
 
@@ -188,7 +187,7 @@ class Kv(Participant):
     def _prepare(self, branch: Branch, state: _BranchState) -> Flow[None]:
         state.prepare_sent = True
         deadline = branch.gtid.deadline
-        left = max(deadline - (yield from now()), _TIMEOUT_MIN / SECOND)
+        left = max(deadline - (yield from now()), STORE_TIMEOUT_MIN / SECOND)
         arguments = (self._id(branch), deadline, state.write_set.conditions(), state.write_set.writes())
         try:
             yield from self._call("prepare", self._store.prepare, *arguments, at_once=state.at_once, timeout=left)

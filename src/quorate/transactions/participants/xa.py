@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 
-from quorate.common.time_units import MINUTE, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import (
@@ -40,7 +40,7 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
-from quorate.transactions.protocol.timings import FENCE_TIMEOUT
+from quorate.transactions.protocol.timings import CLOCK_SKEW_MAX, FENCE_TIMEOUT
 
 FORMAT = 0x51524154
 """The format id of Quorate's xids: "QRAT"."""
@@ -59,8 +59,6 @@ _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
 BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
 """The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
-CLOCK_SKEW_MAX = 1 * MINUTE
-"""The maximum clock skew between a coordinator and the server."""
 ALONE_RETENTION = 3 * CLOCK_SKEW_MAX
 """The time after its deadline, by the server's clock, for which the witness of a one-phase commit is kept.
 

@@ -19,12 +19,10 @@ from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Regist
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Listed, Outcome, Participant, ReplicatedParticipant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
-from quorate.transactions.protocol.timings import SWEEP_TIMEOUT
+from quorate.transactions.protocol.timings import CHECK_TIMEOUT, SWEEP_TIMEOUT
 
 OWNER, NAME = "quorate-servers", "incarnations"
 DOUBTFUL = "may have been restored or replaced since its decision was deleted"
-CHECK_TIMEOUT = 10 * SECOND
-"""The time after which a sweep leaves the remaining pages of a check to the next sweep."""
 _MARGIN = 2 * MILLISECOND
 """More than the distance between the horizon and the deadline of the last deleted decision."""
 

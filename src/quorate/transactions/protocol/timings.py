@@ -1,6 +1,6 @@
 """The timings of two-phase commit and of its recovery.
 
-The protocol prescribes none, so all values are our own.
+The protocol prescribes none, so all values are our own. The comment after a value gives its reason.
 """
 
 from typing import Final
@@ -8,45 +8,50 @@ from typing import Final
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, MINUTE, SECOND
 
 # Commit
-ROLLBACK_TIMEOUT: Final = 5 * SECOND
+ROLLBACK_TIMEOUT: Final = 5 * SECOND  # Exceeds the 2 s lock timeout on our own tables. The caller waits for it.
 """The time limit for rolling back branches. Recovery handles those that are not reached."""
-DECISION_TIMEOUT: Final = 5 * SECOND
+DECISION_TIMEOUT: Final = 5 * SECOND  # Exceeds an election in the log's cluster.
 """The time after the deadline for finding out whether a decision was written."""
-APPLY_TIMEOUT: Final = 5 * SECOND
+APPLY_TIMEOUT: Final = 5 * SECOND  # The first attempt gets half, which must exceed postgres.DIRECT_TIMEOUT.
 """The time after the deadline for committing the branches."""
-RETRY_BACKOFF: Final = 20 * MILLISECOND
-RETRY_BACKOFF_MAX: Final = 500 * MILLISECOND
+RETRY_BACKOFF: Final = 20 * MILLISECOND  # Short, because the branches hold their locks.
+RETRY_BACKOFF_MAX: Final = 500 * MILLISECOND  # A tenth of the time limits above.
 """The range of the pause between attempts. It doubles each time."""
-OUTCOME_RETENTION: Final = 1 * MINUTE
-"""The time after the deadline for which participants keep the outcome of a transaction without a record.
-
-See ``participants.xa.ALONE_RETENTION``.
-"""
-FENCE_TIMEOUT: Final = 5 * SECOND
+OUTCOME_RETENTION: Final = 1 * MINUTE  # Must not exceed xa.ALONE_RETENTION less twice CLOCK_SKEW_MAX.
+"""The time after the deadline for which participants keep the outcome of a transaction without a record."""
+FENCE_TIMEOUT: Final = 5 * SECOND  # Far below SWEEP_TIMEOUT, so that a sweep gets to the other branches.
+"""The time limit for a branch's session to end."""
+CLOCK_SKEW_MAX: Final = 1 * MINUTE  # Generous, because a greater skew makes transactions fail.
+"""The maximum clock skew between a coordinator and an XA server."""
 
 # Recovery
-GRACE: Final = 2 * SECOND
+GRACE: Final = 2 * SECOND  # Far above the skew of synchronized clocks. Abandoned locks last this much longer.
 """The time after its deadline for which an undecided transaction is left alone, to allow for clock skew."""
-SWEEP_INTERVAL: Final = 10 * SECOND
+SWEEP_INTERVAL: Final = 10 * SECOND  # Balances the load of sweeps against the time for which locks stay held.
 """The default of ``sweep_every``."""
-SWEEP_TIMEOUT: Final = 30 * SECOND
+SWEEP_TIMEOUT: Final = 30 * SECOND  # Exceeds the 14 s that a sweep waits for a hung Kafka broker.
 """The time limit for one participant's part of a sweep."""
-RETENTION: Final = 1 * MINUTE
+CHECK_TIMEOUT: Final = 10 * SECOND  # One SWEEP_INTERVAL.
+"""The time after which a sweep leaves the remaining pages of a check to the next sweep."""
+RETENTION: Final = 1 * MINUTE  # Far above the time limits of a commit after its deadline.
 """The default of ``keep``: the time after its deadline for which a finished decision is kept."""
-RESOLVED_RETENTION: Final = 7 * DAY
+RESOLVED_RETENTION: Final = 7 * DAY  # A week for people to look into the case.
 """The time for which a decision is kept after an operator has acknowledged its heuristic outcome."""
-UNKNOWN_AFTER: Final = 1 * MINUTE
+UNKNOWN_AFTER: Final = 1 * MINUTE  # Several sweeps, each of which tries to end that session.
 """The time after its deadline for which a participant may be unsure of an outcome, such as while a session ends."""
-AHEAD_MAX: Final = 1 * MINUTE
+AHEAD_MAX: Final = 1 * MINUTE  # As much as CLOCK_SKEW_MAX allows.
 """A transaction that began more than this far in the future had a wrong clock.
 
 It counts as overdue, or it would stay prepared until that time.
 """
 
 # Enrollments
-ENROLLMENT_EXTENSION: Final = 5 * SECOND
+ENROLLMENT_EXTENSION: Final = 5 * SECOND  # Long enough that many transactions share one write.
 """The time that one write of an enrollment covers."""
-ENROLLMENT_IDLE_TIMEOUT: Final = 1 * HOUR
+ENROLLMENT_IDLE_TIMEOUT: Final = 1 * HOUR  # Far above ENROLLMENT_EXTENSION, so that enrolling is rare.
 """The time after which an unused enrollment is given up, because newer ones may have displaced it from its register."""
-QUERY_TIMEOUT: Final = 5 * SECOND
-"""The time limit for asking the participants whether they have committed an undecided transaction."""
+
+# Requests
+QUERY_TIMEOUT: Final = 5 * SECOND  # Exceeds the 2 s lock timeout on our own tables, and an election.
+"""The time limit for one request to the log or to the participants, if no transaction's deadline applies."""
+STORE_TIMEOUT_MIN: Final = 50 * MILLISECOND  # One round trip and flush, even if the deadline has passed.

@@ -9,7 +9,7 @@ MAX_BUFFER = 0xFFFFF
 """The default of jute.maxbuffer, in bytes."""
 MULTI_READ_MAX_OPS = 1000
 MULTI_READ_MAX_BYTES = 64 << 20
-CONTAINER_NEVER_USED = 5 * MINUTE
+CONTAINER_NEVER_USED = 5 * MINUTE  # Apache's znode.container.maxNeverUsedIntervalMs, since 3.10.
 
 
 @dataclass(slots=True, eq=False, repr=False, kw_only=True)

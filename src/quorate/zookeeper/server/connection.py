@@ -73,7 +73,7 @@ _LARGE_IDENTITY_BYTES: Final = 256
 
 Every forwarded request carries the identities, so a check after the whole read would be too late.
 """
-HANDSHAKE_TIMEOUT = 10 * SECOND
+HANDSHAKE_TIMEOUT = 10 * SECOND  # Apache's zookeeper.nio.sessionlessCnxnTimeout.
 
 _CXID_MASK: Final = 0x7FFFFFFF
 

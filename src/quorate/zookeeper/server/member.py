@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, cast
 
 from quorate.common.disk import Done
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus import superblock
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
@@ -62,6 +62,7 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.consensus.zab.standalone import Standalone
+from quorate.consensus.zab.timings import STARTUP_WAIT
 from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.zookeeper.config.dynamic_files import DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
@@ -93,8 +94,6 @@ _APPLY_BYTES = 256 << 10
 PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
 
-_STARTING: Final = 1 * SECOND
-"""The time after a start in which an election waits for unreachable voters, as Apache's always does."""
 
 _RECONFIG: Final = int(Op.RECONFIG)
 
@@ -297,7 +296,7 @@ class ZooKeeperMember(Driver):
         self._listen()
         if self.peer is not None and self._histories is not None:
             # Two members that have lost their disks must not overrule a third one just because they connected first.
-            self.peer.election.awaits_all_until = self.env.now() + _STARTING
+            self.peer.election.awaits_all_until = self.env.now() + STARTUP_WAIT
         self.core.start(self.env.now())
         self._connect_members()
         self.schedule()

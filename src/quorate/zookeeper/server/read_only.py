@@ -7,19 +7,17 @@ transactions that were applied while it was written (docs/decisions/0044).
 """
 
 from logging import getLogger
-from typing import Final
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.peer import Peer
+from quorate.consensus.zab.timings import READ_ONLY_GRACE_MIN
 from quorate.zookeeper.persistence.store import Recovered
 from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
-
-_GRACE_MIN: Final = 2 * SECOND
 
 
 def _fuzzy_end(tree: DataTree) -> int:
@@ -39,7 +37,7 @@ class ReadOnlyMode:
     def __init__(self, tick_ms: int, recovered: Recovered) -> None:
         self.deadline = NEVER
         """The time at which ``tick`` must be called, or NEVER."""
-        self._grace = max(tick_ms * MILLISECOND, _GRACE_MIN)
+        self._grace = max(tick_ms * MILLISECOND, READ_ONLY_GRACE_MIN)
         # A transaction that has left a trace in the snapshot was applied, so it was committed.
         self._exact_from = _fuzzy_end(recovered.tree)
         self._committed = max(recovered.committed, self._exact_from)

@@ -5,15 +5,14 @@ from math import inf
 from typing import Final
 
 from quorate.common.go_duration import format_duration
-from quorate.common.time_units import DAY, MILLISECOND, MINUTE
+from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import ZERO_TIME
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
+from quorate.consul.timings import TOKEN_TTL_MAX, TOKEN_TTL_MIN
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_TTL_MIN = 1 * MINUTE
-_TTL_MAX = 1 * DAY
 
 
 def format_time(wall_ms: int) -> str:
@@ -47,9 +46,9 @@ def parse_expiration(fields: Fields, now_ms: int) -> JsonObject:
     left_ms = ttl // 1_000_000 if ttl else int(time_ms) - now_ms
     if left_ms < 0:
         raise HttpError(500, "ExpirationTime cannot be before CreateTime")
-    if not _TTL_MIN // MILLISECOND <= left_ms <= _TTL_MAX // MILLISECOND:
+    if not TOKEN_TTL_MIN // MILLISECOND <= left_ms <= TOKEN_TTL_MAX // MILLISECOND:
         limit, was = (
-            "less than 1m0s" if left_ms < _TTL_MIN // MILLISECOND else "more than 24h0m0s",
+            "less than 1m0s" if left_ms < TOKEN_TTL_MIN // MILLISECOND else "more than 24h0m0s",
             format_duration(left_ms * 10**6),
         )
         raise HttpError(500, f"ExpirationTime cannot be {limit} in the future (was {was})")

@@ -7,18 +7,16 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.common.environment import Environment
-from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.transaction.metadata import TopicPartition
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.timings import MARKER_BACKOFF
 
 log = getLogger(__name__)
 
 VERSION = 2
 """The version of WriteTxnMarkers to send. It carries the transaction version (KIP-1228)."""
-RETRY_BACKOFF = 50 * MILLISECOND
-"""The delay before the next attempt, if a partition has no leader or its leader cannot write."""
 _FENCED = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 """The errors that mean that another coordinator or a later transaction has taken over."""
 
@@ -84,7 +82,7 @@ class TransactionMarkerChannel:
 
     def _retry(self, tasks: list[Task]) -> None:
         if tasks:
-            self._env.call_at(self._env.now() + RETRY_BACKOFF, lambda: self._route(tasks))
+            self._env.call_at(self._env.now() + MARKER_BACKOFF, lambda: self._route(tasks))
 
     def _send_request(self, broker: int, tasks: list[Task], done: Callable[[], None]) -> None:
         grouped: dict[int, tuple[PendingCompleteTxn, dict[str, list[int]]]] = {}

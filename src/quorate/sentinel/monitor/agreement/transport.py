@@ -9,7 +9,6 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Timer
-from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.monitor.agreement.group import Agreement, AgreementListener
 from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING, NOT_QUORATE, NOT_STRICT
@@ -18,10 +17,10 @@ from quorate.sentinel.monitor.links import LOST, PENDING_MAX
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
+from quorate.sentinel.timings import GROUP_POLL_PERIOD
 
 log = getLogger(__name__)
 
-POLL_PERIOD = 500 * MILLISECOND
 COMMAND_BYTES = 64 * 1024
 """The size after which the remaining packets go into another command. A request is limited to 256 KB."""
 
@@ -85,7 +84,7 @@ class Agreements:
         agreement.found()
 
     def _schedule_poll(self) -> None:
-        self._timer = self._env.call_at(self._env.next_period(POLL_PERIOD), self._poll)
+        self._timer = self._env.call_at(self._env.next_period(GROUP_POLL_PERIOD), self._poll)
 
     def _poll(self) -> None:
         self._timer = None

@@ -33,11 +33,6 @@ from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
 log = getLogger(__name__)
 
-POLL_FAST = 5 * MILLISECOND
-"""The INFO period during a failover, and for ``POLL_FAST_FOR`` after a server has closed its connection."""
-POLL_FAST_FOR = 50 * MILLISECOND
-POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1 * SECOND
-"""The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
 REPORT_AFTER = 15 * SECOND
 """The time after which a server that is slow to start, or to connect to the master, is reported."""
 REPEAT_AFTER = 5 * SECOND
@@ -137,8 +132,8 @@ class Leader:
     def _step(self) -> None:
         self._timer = None
         now = self._env.now()
-        urgent = self._deadline or any(one.lost_at and now - one.lost_at < POLL_FAST_FOR for one in self._servers)
-        period = POLL_FAST if urgent else self._period
+        just_lost = (one.lost_at and now - one.lost_at < timings.POLL_FAST_FOR for one in self._servers)
+        period = timings.POLL_FAST if self._deadline or any(just_lost) else self._period
         self.wake(period)
         if self._elected:
             self._servers.maintain(self._view, now - period * 3 // 4)
@@ -161,7 +156,7 @@ class Leader:
 
     @property
     def _period(self) -> int:
-        return min(max(self._master.down_after_ms * MILLISECOND // 4, POLL_MIN), POLL_MAX)
+        return min(max(self._master.down_after_ms * MILLISECOND // 4, timings.POLL_MIN), timings.POLL_MAX)
 
     @property
     def _resign_timeout_ms(self) -> int:

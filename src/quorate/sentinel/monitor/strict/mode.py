@@ -6,7 +6,6 @@ Clients see the events, hellos and scripts of the default mode, because ``Failov
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.time_units import MINUTE
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover import Failover
@@ -23,12 +22,10 @@ from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.master_health import Blocker
 from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, command
-from quorate.sentinel.timings import LINK_TIMEOUT_MAX, RECOVERY_TIMEOUT
+from quorate.sentinel.timings import LINK_TIMEOUT_MAX, RECOVERY_TIMEOUT, REPORT_INTERVAL
 
 log = getLogger(__name__)
 
-REPORT_INTERVAL = 1 * MINUTE
-"""The time before the same problem is reported again."""
 FORWARD_TIMEOUT = RECOVERY_TIMEOUT + LINK_TIMEOUT_MAX
 NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outcome is unknown")
 

@@ -11,10 +11,10 @@ from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction import shard
 from quorate.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_state
-from quorate.kafka.coordinator.transaction_verification import RETRY_BACKOFF
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import batches, records
 from quorate.kafka.replication.partition import Partition
+from quorate.kafka.timings import VERIFICATION_BACKOFF
 
 
 def start(bumps_epoch: bool = False) -> tuple[Nodes, Producer, Client, int]:
@@ -70,7 +70,7 @@ def test_next_transaction_begins_without_a_backoff_and_replaces_the_complete_rec
     ended = nodes.client_env.now()
     assert bumps_epoch or add_once(producer) == 0
     assert producer.send(client, "t", "second") == 0
-    assert nodes.client_env.now() - ended < RETRY_BACKOFF
+    assert nodes.client_env.now() - ended < VERIFICATION_BACKOFF
     assert producer.end(False) == 0
     nodes.advance(1)
     assert read(client, "t") == ["first"]

@@ -13,7 +13,7 @@ differences:
 
 from uuid import UUID
 
-from quorate.common.time_units import MILLISECOND, MINUTE
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember
 from quorate.kafka.coordinator.group.classic.rebalance import (
@@ -26,12 +26,8 @@ from quorate.kafka.coordinator.group.classic.rebalance import (
 )
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.kafka.timings import NEW_MEMBER_TIMEOUT
 
-NEW_MEMBER_TIMEOUT = 5 * MINUTE
-"""The time that a new member's JoinGroup may wait.
-
-A member without an id sends no heartbeats, so only this timeout reveals that it is gone.
-"""
 MEMBER_ID_REQUIRED = 4
 """From this version of JoinGroup on, a new member must rejoin with the id it is given (KIP-394).
 

@@ -18,7 +18,7 @@ from dataclasses import KW_ONLY, dataclass
 from random import Random
 from uuid import UUID
 
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.kafka.coordinator.group.classic.members import NEVER
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY, STABLE
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet, TopicIdPartition
@@ -37,10 +37,10 @@ from quorate.kafka.coordinator.group.consumer.members import (
 from quorate.kafka.coordinator.group.consumer.topics import MemberAcls, TopicResolver
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.timings import ERROR_BACKOFF
 
 ASSIGNING = "Assigning"
 RECONCILING = "Reconciling"
-_RETRY_BACKOFF = 1 * SECOND
 
 
 class GroupChanges:
@@ -471,7 +471,7 @@ class ConsumerGroup:
             self._acls.pop(name, None)
         for name in present:
             # Expire it again later, in case the removal cannot be stored.
-            self._sessions[name] = now + _RETRY_BACKOFF
+            self._sessions[name] = now + ERROR_BACKOFF
         self.deadline = min((when for due in timers for when in due.values()), default=NEVER)
         return self.without(present) if present else None
 
