@@ -88,7 +88,7 @@ GROUPS = {
         zookeeper/persistence/snapshot
         zookeeper/server/stats
         zookeeper/persistence/store
-        zookeeper/server/timings
+        zookeeper/server/stage_timer
         zookeeper/tree/data_tree
         zookeeper/persistence/txn_log
         zookeeper/protocol/txns

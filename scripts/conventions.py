@@ -145,6 +145,12 @@ def check_patterns(path: Path, source: str) -> Iterator[Problem]:
             yield path, number, "a group has a possessive quantifier; expected an atomic group, such as (?>(?:ab)*)"
 
 
+def check_timings(path: Path, source: str) -> Iterator[Problem]:
+    for line, text in enumerate(source.splitlines(), 1):
+        if ": Final = " in text and "  # " not in text:
+            yield path, line, "a timing without a comment, expected the source of its value"
+
+
 def check_determinism(path: Path, tree: ast.AST) -> Iterator[Problem]:
     """A core gets random numbers and the date as arguments. import-linter checks whole modules, such as ``time``."""
     for node in ast.walk(tree):
@@ -329,6 +335,8 @@ def check_package() -> Iterator[Problem]:
             yield from check_portability(path, tree)
         if path != TIME_UNITS:
             yield from check_durations(path, tree)
+        if path.name == "timings.py":
+            yield from check_timings(path, source)
         if is_core(path):
             yield from check_determinism(path, tree)
         modules[path.parent] += path.name != "__init__.py"

@@ -43,8 +43,8 @@ from quorate.zookeeper.server.local_sessions import creates_ephemeral
 from quorate.zookeeper.server.reads import LISTS, QUICK, READS, may_take_long
 from quorate.zookeeper.server.responses import reply_body, sync_body
 from quorate.zookeeper.server.session_tracker import SessionTracker
+from quorate.zookeeper.server.stage_timer import StageTimer
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
-from quorate.zookeeper.server.timings import Timings
 from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 
 log = getLogger(__name__)
@@ -151,7 +151,7 @@ class ConnectionServer(ABC):
     settings: RequestSettings
     stats: ServerStats
     accepts_clients: bool
-    timings: Timings
+    stages: StageTimer
     tracker: SessionTracker | None
     tree: DataTree
 
@@ -629,7 +629,7 @@ class ClientConnection:
             stats.read_final_proc_time_ms.record(finished - started, responded)
             self.stats.record(op, xid, tree.last_zxid, finished, finished - started, responded)
         if count and pending and server.tracker is not None:
-            server.timings.preparing += (now() - started) * (server.outstanding - outstanding) // count
+            server.stages.preparing += (now() - started) * (server.outstanding - outstanding) // count
         if out and not self._dirty:
             self.flush()
         if (len(pending) > PENDING_MAX or server.overloaded) and not self._throttled:

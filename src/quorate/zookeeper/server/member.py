@@ -174,7 +174,7 @@ class ZooKeeperMember(Driver):
             run_command,
             self.schedule,
         )
-        self.server.timings.standalone = config.standalone
+        self.server.stages.standalone = config.standalone
         started_at = env.now()
         self._member_list = member_list
         recovered = store.recover(self._check_members)
@@ -379,10 +379,10 @@ class ZooKeeperMember(Driver):
         if commits < len(events):
             self.schedule()  # an event may have made the core produce output
         if commits and serving:
-            server.timings.committed(started_at, len(events), commits, server.applied_ms, self.core.leading)
+            server.stages.committed(started_at, len(events), commits, server.applied_ms, self.core.leading)
         proposed = server.stats.proposal_count - proposed
         if proposed:
-            server.timings.prepared(started_at, len(events), proposed)
+            server.stages.prepared(started_at, len(events), proposed)
 
     def _send(self, drained: ZabOutput) -> None:
         following = self.peer is not None and self.peer.learner is not None
@@ -675,7 +675,7 @@ class ZooKeeperMember(Driver):
             server = self.server
             server.stats.sync_processor_batch_size.record(len(write.entries))
             if server.serving:
-                done = server.timings.logging(server.batch_time, write.entries, self.core.leading, done)
+                done = server.stages.logging(server.batch_time, write.entries, self.core.leading, done)
             self.store.append(write.entries, done)
         elif isinstance(write, Truncate):
             log.warning("truncating the log after %#x, as the leader requests", write.zxid)

@@ -33,8 +33,8 @@ from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
+from quorate.zookeeper.server.stage_timer import StageTimer
 from quorate.zookeeper.server.stats import ServerStats
-from quorate.zookeeper.server.timings import Timings
 from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
@@ -118,7 +118,7 @@ class Server(ConnectionServer):
         self.max_buffer = settings.max_buffer
         self.min_session_timeout, self.max_session_timeout = session_timeouts
         self.stats = ServerStats()
-        self.timings = Timings(env, self.stats)
+        self.stages = StageTimer(env, self.stats)
         self.tree = DataTree()
         self.connections: dict[ClientConnection, None] = {}
         self.by_session: dict[int, ClientConnection] = {}

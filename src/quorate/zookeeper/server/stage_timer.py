@@ -18,7 +18,7 @@ from quorate.zookeeper.server.stats import ServerStats
 Done = Callable[[StorageError | None], None]
 
 
-class Timings:
+class StageTimer:
     """Records the durations of prepare, log and commit in a member's statistics."""
 
     __slots__ = ("_env", "_stats", "preparing", "standalone")
