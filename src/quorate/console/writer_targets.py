@@ -11,6 +11,7 @@ from quorate.console.sources import Sources, require
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.kafka.connections import check
+from quorate.inspection.kafka.topics import leader_address
 from quorate.kafka.protocol import Api, batches
 from quorate.kv.client.records import delete_prefix
 from quorate.sentinel.protocol import resp
@@ -74,11 +75,7 @@ class KafkaTarget(Target):
 
     async def _leader(self, client: KafkaClient) -> str:
         client.switch_broker()  # A partitioned broker still names the former leader.
-        leader = (await client.topic(self.name, offsets=False)).partitions[0].leader
-        for broker in (await client.cluster()).brokers:
-            if broker.id == leader:
-                return broker.address
-        raise UnreachableError("the partition has no leader")
+        return leader_address(client, await client.topic(self.name, offsets=False), 0)
 
     async def _produce(self, client: KafkaClient, value: str, acks: int) -> str:
         """Send one record, once, and return the leader's address."""

@@ -230,7 +230,7 @@ class KafkaService(HostsService):
         """Return the running broker that coordinates the group ``id``, or with ``transactional`` that producer."""
 
         async def attempt(client: KafkaClient) -> Member:
-            member = self[await kafka_admin.find_coordinator(client, id, transactional)]
+            member = self[(await client.coordinator(id, transactional=transactional))["node_id"]]
             if not member.pid:
                 raise RetriableError(f"the coordinator of {id} is down")
             return member

@@ -8,15 +8,15 @@ from typing import Final
 
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.kafka import KafkaClient, Partition
-from quorate.inspection.kafka.connections import RetriableError, check, gather
-from quorate.inspection.kafka.topics import LATEST
+from quorate.inspection.kafka.connections import RetriableError, address_of, check, gather
+from quorate.inspection.kafka.topics import BROKER, LATEST
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.login import SCRAM_HASHES
 
 _SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SCRAM_ITERATIONS: Final = 4096
 _OPEN_STATES: Final = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"]
-_BROKER, _BROKER_LOGGER, _CLIENT_METRICS, _GROUP = 4, 8, 16, 32
+_BROKER_LOGGER, _CLIENT_METRICS, _GROUP = 8, 16, 32
 """Types of configuration resources."""
 _LEAVE_EPOCH: Final = -1
 _ANY: Final = 1
@@ -142,19 +142,11 @@ async def _delete_groups(client: KafkaClient) -> None:
             name = row["group_id"]
             with suppress(NotFoundError):
                 if row["group_state"] != "Empty":
-                    await _remove_members(client, address, name)
+                    await _remove_members(client, name)
                 (result,) = (await client.request(address, Api.DELETE_GROUPS, {"groups_names": [name]}))["results"]
                 if result["error_code"] == ErrorCode.NON_EMPTY_GROUP:
                     raise RetriableError(f"group {name} still has members; close its consumers")
                 check(result, f"delete group {name}")
-
-
-async def find_coordinator(client: KafkaClient, key: str, transactional: bool) -> int:
-    """Return the id of the broker that coordinates a group or a transactional id. Raises RetriableError."""
-    address = (await client.cluster()).brokers[0].address
-    response = await client.request(address, Api.FIND_COORDINATOR, {"key": key, "key_type": int(transactional)})
-    check(response, f"find the coordinator of {key}")
-    return int(response["node_id"])
 
 
 async def rebalance(client: KafkaClient, name: str) -> None:
@@ -162,15 +154,13 @@ async def rebalance(client: KafkaClient, name: str) -> None:
     group = await client.group(name)
     if not group.members:
         raise NotFoundError(f"group {name} has no members")
-    for broker in (await client.cluster()).brokers:
-        if broker.id == group.coordinator:
-            return await _remove_members(client, broker.address, name)
-    raise RetriableError(f"group {name} has no coordinator")
+    await _remove_members(client, name)
 
 
-async def _remove_members(client: KafkaClient, address: str, name: str) -> None:
+async def _remove_members(client: KafkaClient, name: str) -> None:
     """Leave a group on behalf of each member. A group of the consumer protocol may have classic members too."""
     group = await client.group(name)
+    address = address_of(await client.coordinator(name))
     leaving = [{"member_id": member.id, "group_instance_id": member.instance_id} for member in group.members]
     if leaving:
         await client.request(address, Api.LEAVE_GROUP, {"group_id": name, "members": leaving})
@@ -184,7 +174,7 @@ async def dynamic_settings(client: KafkaClient) -> list[object]:
     found: list[object] = []
     for broker in (await client.cluster()).brokers:
         names = ("", str(broker.id))
-        resources = [{"resource_type": _BROKER, "resource_name": name, "configuration_keys": None} for name in names]
+        resources = [{"resource_type": BROKER, "resource_name": name, "configuration_keys": None} for name in names]
         found.append(await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": resources}))
         loggers = [{**resources[1], "resource_type": _BROKER_LOGGER}]
         (result,) = (await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": loggers}))["results"]

@@ -344,7 +344,7 @@ def test_offsets_are_reset(broker: Broker, quorate: Commands) -> None:
 
 async def commit_without_check(broker: Broker, name: str) -> None:
     async with KafkaClient(broker.address, timeout=TIMEOUT_S) as client:
-        await client.retry(lambda: groups.commit(client._connections, name, [OffsetReset(name, 0, None, 0)]))
+        await client.retry(lambda: groups.commit(client, name, [OffsetReset(name, 0, None, 0)]))
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

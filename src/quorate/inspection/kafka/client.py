@@ -23,13 +23,12 @@ from quorate.inspection.kafka.model import (
     TopicSetting,
 )
 from quorate.inspection.kafka.producer import Producer
-from quorate.kafka.protocol import Api, Message
 from quorate.kafka.security.login import Login
 
 _GROUPS_AT_ONCE: Final = 50
 
 
-class KafkaClient:
+class KafkaClient(Connections):
     """A client of one cluster. It connects on demand, and tasks of one event loop may share it.
 
     Use it with ``async with``, or call ``close``. Every method raises an ``InspectionError`` if it fails, or UsageError
@@ -46,10 +45,8 @@ class KafkaClient:
     def __init__(
         self, bootstrap: str, *, tls: ssl.SSLContext | None = None, login: Login | None = None, timeout: float = 30.0
     ) -> None:
-        self._connections = Connections(bootstrap, tls, login, timeout)
-        self.retry = self._connections.retry
-        """Calls a coroutine function until it raises no ``RetriableError``, for sequences of ``request``."""
-        self._producer = Producer(self._connections)
+        super().__init__(bootstrap, tls, login, timeout)
+        self._producer = Producer(self)
 
     async def __aenter__(self) -> Self:
         return self
@@ -57,47 +54,28 @@ class KafkaClient:
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    def close(self) -> None:
-        """Close all connections."""
-        self._connections.close()
-
-    def switch_broker(self) -> None:
-        """Get metadata from the next bootstrap server from now on, because the current one may be out of date."""
-        self._connections.switch_broker()
-
     async def cluster(self) -> ClusterInfo:
         """Return the cluster's id and its live brokers."""
-        response = await self.retry(lambda: self._connections.metadata([]))
+        response = await self.retry(lambda: self.metadata([]))
         brokers = [Broker(row["node_id"], address_of(row), row["rack"]) for row in response["brokers"]]
         return ClusterInfo(response["cluster_id"], sorted(brokers, key=lambda broker: broker.id))
-
-    async def request(self, address: str, api: Api, message: Message) -> Message:
-        """Send one request to one broker, once, and return the response without looking at its error codes.
-
-        The version is negotiated, so ``api`` must be listed in ``connections``.
-        """
-        return await self._connections.request(address, api, message)
-
-    async def request_any(self, api: Api, message: Message) -> Message:
-        """Like ``request``, to a broker that has just responded."""
-        return await self._connections.request_any(api, message)
 
     # ---- topics
 
     async def topics(self, *, internal: bool = False, offsets: bool = True) -> list[Topic]:
         """Return the topics by name. ``internal`` includes Kafka's own. Without ``offsets``, no leader is asked."""
-        found = await self.retry(lambda: topics.find_all(self._connections, None))
+        found = await self.retry(lambda: topics.find_all(self, None))
         found = [topic for topic in found if internal or not topic.internal]
-        return await topics.with_offsets(self._connections, found) if offsets else found
+        return await topics.with_offsets(self, found) if offsets else found
 
     async def topic(self, name: str, *, offsets: bool = True) -> Topic:
         """Return one topic. Raises NotFoundError."""
-        found = await self.retry(lambda: topics.find(self._connections, name))
-        return (await topics.with_offsets(self._connections, [found]))[0] if offsets else found
+        found = await self.retry(lambda: topics.find(self, name))
+        return (await topics.with_offsets(self, [found]))[0] if offsets else found
 
     async def topic_settings(self, name: str) -> list[TopicSetting]:
         """Return all settings of a topic by name, including defaults. Raises NotFoundError."""
-        return await self.retry(lambda: topics.settings(self._connections, name))
+        return await self.retry(lambda: topics.settings(self, name))
 
     async def create_topic(
         self,
@@ -111,7 +89,7 @@ class KafkaClient:
         Raises AlreadyExistsError.
         """
         counts = (-1 if count is None else count for count in (partitions, replication_factor))
-        if not await topics.create(self._connections, name, next(counts), next(counts), config or {}):
+        if not await topics.create(self, name, next(counts), next(counts), config or {}):
             raise AlreadyExistsError(f"topic {name} already exists")
 
     async def alter_topic(
@@ -124,11 +102,11 @@ class KafkaClient:
             partitions: The new number of partitions, which cannot be lower than the current one.
             config: The settings to change. None restores a setting's default.
         """
-        await topics.alter(self._connections, name, partitions, config or {})
+        await topics.alter(self, name, partitions, config or {})
 
     async def delete_topic(self, name: str) -> None:
         """Delete a topic, and wait until the brokers know it. Raises NotFoundError."""
-        await topics.delete(self._connections, name)
+        await topics.delete(self, name)
 
     # ---- records
 
@@ -169,7 +147,7 @@ class KafkaClient:
         """
         if sum(start is not None for start in (offset, timestamp, last)) > 1:
             raise UsageError("only one of an offset, a time and a number of last records can be given")
-        consumer = Consumer(self._connections, await self.topic(topic, offsets=False), partitions, committed)
+        consumer = Consumer(self, await self.topic(topic, offsets=False), partitions, committed)
         await consumer.seek(offset, timestamp)
         if last is not None and (newest := await consumer.last(last, last_max_bytes)):
             yield newest
@@ -237,7 +215,7 @@ class KafkaClient:
             limit: Stop after this many matches.
             max_bytes: Stop when the matches have reached this total size.
         """
-        consumer = Consumer(self._connections, await self.topic(topic, offsets=False), partitions, committed=True)
+        consumer = Consumer(self, await self.topic(topic, offsets=False), partitions, committed=True)
         await consumer.seek(offsets, timestamp)
         return await search.scan(consumer, matches, limit, max_bytes)
 
@@ -247,15 +225,15 @@ class KafkaClient:
         They begin with an open transaction, and include all later records, also those outside of transactions.
         """
         keys = [(topic, partition) for partition in partitions]
-        ends = await topics.list_offsets(self._connections, keys, topics.LATEST)
-        stable = await topics.list_offsets(self._connections, keys, topics.LATEST, committed=True)
+        ends = await topics.list_offsets(self, keys, topics.LATEST)
+        stable = await topics.list_offsets(self, keys, topics.LATEST, committed=True)
         return {key[1]: range(stable[key], ends[key]) for key in keys}
 
     # ---- groups
 
     async def group_ids(self, *, only_consumers: bool = False) -> list[str]:
         """Return the ids of all groups, sorted. ``only_consumers`` omits others, such as share and Connect groups."""
-        return await self.retry(lambda: groups.list_ids(self._connections, only_consumers))
+        return await self.retry(lambda: groups.list_ids(self, only_consumers))
 
     async def groups(self, *, ids: Sequence[str] | None = None, limit: int | None = 1000) -> list[Group]:
         """Return the first ``limit`` groups of ``ids``, by default of all, with their members and lag."""
@@ -263,13 +241,13 @@ class KafkaClient:
         found: list[Group] = []
         for at in range(0, len(ids), _GROUPS_AT_ONCE):
             some = ids[at : at + _GROUPS_AT_ONCE]
-            found += filter(None, await gather(groups.describe_if_visible(self._connections, id) for id in some))
-        return await groups.with_lag(self._connections, found)
+            found += filter(None, await gather(groups.describe_if_visible(self, id) for id in some))
+        return await groups.with_lag(self, found)
 
     async def group(self, id: str) -> Group:
         """Return one group, with its members and lag. Raises NotFoundError."""
-        found = await self.retry(lambda: groups.describe(self._connections, id))
-        return (await groups.with_lag(self._connections, [found]))[0]
+        found = await self.retry(lambda: groups.describe(self, id))
+        return (await groups.with_lag(self, [found]))[0]
 
     async def reset_offsets(
         self,
@@ -293,17 +271,17 @@ class KafkaClient:
                 which the group has committed an offset, or for a shift, the partitions in which it has.
             dry_run: Only return the changes.
         """
-        resets = await groups.plan_reset(self._connections, id, selection or {}, target, value)
+        resets = await groups.plan_reset(self, id, selection or {}, target, value)
         if not dry_run:
             # Only the commit is repeated, so that a lost response does not shift the offsets twice.
-            await self.retry(lambda: groups.commit(self._connections, id, resets))
+            await self.retry(lambda: groups.commit(self, id, resets))
         return resets
 
     async def apply_reset(self, id: str, resets: Sequence[OffsetReset]) -> None:
         """Commit the result of a dry run. Raises VersionMismatchError if it is out of date."""
-        await groups.check_plan(self._connections, id, resets)
-        await self.retry(lambda: groups.commit(self._connections, id, resets))
+        await groups.check_plan(self, id, resets)
+        await self.retry(lambda: groups.commit(self, id, resets))
 
     async def delete_group(self, id: str) -> None:
         """Delete a group that has no members, with its committed offsets. Raises NotFoundError."""
-        await self.retry(lambda: groups.delete(self._connections, id))
+        await self.retry(lambda: groups.delete(self, id))

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.errors import RemoteProtocolError
+from quorate.errors import RemoteProtocolError, UsageError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import (
     AccessDeniedError,
@@ -198,16 +198,21 @@ class Connections:
         self.optional_timeout = timeout / 4
 
     def close(self) -> None:
+        """Close all connections."""
         for connection in self._open.values():
             connection.close()
         self._open.clear()
 
     def switch_broker(self) -> None:
+        """Get metadata from the next bootstrap server from now on, because the current one may be out of date."""
         self._bootstrap = [*self._bootstrap[1:], self._bootstrap[0]]
         self._responsive = self._bootstrap[0]
 
     async def request(self, address: str, api: Api, message: Message) -> Message:
-        """Send one request, once. Raises InspectionError."""
+        """Send one request to one broker, once, and return the response without looking at its error codes.
+
+        The version is negotiated, so ``api`` must be listed in ``_VERSIONS``. Raises InspectionError.
+        """
         connection = self._open.get(address)
         if connection is None or connection.closed:
             # Half of the time is left for another broker.
@@ -218,6 +223,15 @@ class Connections:
         """Send one request to a broker that has just responded."""
         await self.metadata([])
         return await self.request(self._responsive, api, message)
+
+    async def coordinator(self, key: str, *, transactional: bool = False) -> Message:
+        """Return the ``node_id``, ``host`` and ``port`` of the coordinator of a group or a transactional id."""
+        kind = "transactional" if transactional else "group"
+        if len(key.encode(errors="replace")) >= 1 << 15 or any("\ud800" <= char <= "\udfff" for char in key):
+            raise UsageError(f"the {kind} id is too long or is not UTF-8")
+        response = await self.request_any(Api.FIND_COORDINATOR, {"key": key, "key_type": int(transactional)})
+        check(response, f"find the coordinator of {'transactional id' if transactional else 'group'} {key}")
+        return response
 
     async def metadata(self, topics: Iterable[str] | None) -> Message:
         """Return the first Metadata response of any broker, for these topics or all. No topic is created."""

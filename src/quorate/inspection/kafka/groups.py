@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from quorate.errors import RemoteProtocolError, UsageError
+from quorate.errors import RemoteProtocolError
 from quorate.inspection.errors import (
     AccessDeniedError,
     InspectionError,
@@ -33,17 +33,9 @@ async def list_ids(connections: Connections, only_consumers: bool) -> list[str]:
     return sorted({row["group_id"] for row in found})
 
 
-async def _coordinator(connections: Connections, group: str) -> Message:
-    if len(group.encode(errors="replace")) >= 1 << 15 or any("\ud800" <= char <= "\udfff" for char in group):
-        raise UsageError("the group id is too long or is not UTF-8")
-    response = await connections.request_any(Api.FIND_COORDINATOR, {"key": group})
-    check(response, f"find the coordinator of group {group}")
-    return response
-
-
 async def describe(connections: Connections, group: str) -> Group:
     """Return a group without its end offsets and lag. Raises NotFoundError."""
-    coordinator = await _coordinator(connections, group)
+    coordinator = await connections.coordinator(group)
     address, node = address_of(coordinator), coordinator["node_id"]
     found = (
         await _consumer_group(connections, address, node, group)
@@ -250,7 +242,7 @@ async def commit(connections: Connections, group: str, resets: Sequence[OffsetRe
         row = {"partition_index": reset.partition, "committed_offset": reset.new_offset, "committed_metadata": ""}
         by_topic.setdefault(reset.topic, []).append(row)
     message = {"group_id": group, "topics": [{"name": name, "partitions": rows} for name, rows in by_topic.items()]}
-    address = address_of(await _coordinator(connections, group))
+    address = address_of(await connections.coordinator(group))
     for topic in (await connections.request(address, Api.OFFSET_COMMIT, message))["topics"]:
         for result in topic["partitions"]:
             if result["error_code"] in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.REBALANCE_IN_PROGRESS):
@@ -259,7 +251,7 @@ async def commit(connections: Connections, group: str, resets: Sequence[OffsetRe
 
 
 async def delete(connections: Connections, group: str) -> None:
-    address = address_of(await _coordinator(connections, group))
+    address = address_of(await connections.coordinator(group))
     for result in (await connections.request(address, Api.DELETE_GROUPS, {"groups_names": [group]}))["results"]:
         if result["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND:
             raise NotFoundError(f"group {group} does not exist")

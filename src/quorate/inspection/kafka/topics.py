@@ -16,11 +16,14 @@ from quorate.inspection.kafka.model import Partition, Topic, TopicSetting
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 TopicPartition = tuple[str, int]
+Send = Callable[[Api, Message], Awaitable[Message]]
 
 EARLIEST: Final = -2
 LATEST: Final = -1
 """The timestamps with which ListOffsets asks for the first offset and the end."""
-_TOPIC_RESOURCE: Final = 2
+TOPIC: Final = 2
+BROKER: Final = 4
+"""The types of configuration resources."""
 _TOPIC_SOURCE: Final = 1
 """The ``config_source`` of a setting that is set on the topic."""
 _PROPAGATION_PAUSES: Final = (50 * MILLISECOND, 150 * MILLISECOND, 300 * MILLISECOND)
@@ -163,15 +166,17 @@ async def settings(connections: Connections, name: str) -> list[TopicSetting]:
     return await _settings(connections.request_any, name)
 
 
-async def _settings(request: Callable[[Api, Message], Awaitable[Message]], name: str) -> list[TopicSetting]:
-    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
-    found = []
-    for result in (await request(Api.DESCRIBE_CONFIGS, {"resources": [resource]}))["results"]:
-        check(result, f"describe the settings of topic {name}")
-        found += [
-            TopicSetting(row["name"], row["value"], row["config_source"] == _TOPIC_SOURCE) for row in result["configs"]
-        ]
-    return sorted(found, key=lambda setting: setting.name)
+async def _settings(send: Send, name: str) -> list[TopicSetting]:
+    rows = await describe_configs(send, TOPIC, name, f"topic {name}")
+    return [TopicSetting(row["name"], row["value"], row["config_source"] == _TOPIC_SOURCE) for row in rows]
+
+
+async def describe_configs(send: Send, kind: int, name: str, subject: str) -> list[Message]:
+    """Return all settings of a topic or a broker with their sources and synonyms, by name. Errors name ``subject``."""
+    resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None}
+    (result,) = (await send(Api.DESCRIBE_CONFIGS, {"resources": [resource], "include_synonyms": True}))["results"]
+    check(result, f"describe the settings of {subject}")
+    return sorted(result["configs"], key=lambda row: row["name"])
 
 
 async def _change(
@@ -256,12 +261,13 @@ async def alter(connections: Connections, name: str, partitions: int | None, con
         for key, value in config.items():
             if value is None and key not in known:
                 raise NotFoundError(f"topic {name} has no setting {key}")
+    configure = partial(alter_configs, connections.request_any, TOPIC, name, config, f"topic {name}")
     if partitions is not None:
         if config:
-            await connections.retry(lambda: _configure(connections, name, config, validate_only=True))
+            await connections.retry(partial(configure, validate_only=True))
         await _extend(connections, name, partitions)
     if config:
-        await connections.retry(lambda: _configure(connections, name, config, validate_only=False))
+        await connections.retry(configure)
         await _await_brokers(connections, partial(_has_settings, connections, name, config))
 
 
@@ -275,21 +281,18 @@ async def _extend(connections: Connections, name: str, partitions: int) -> None:
         raise InspectionError(f"cannot alter topic {name}: it has {count} partitions, and Kafka cannot remove any")
 
 
-def config_changes(config: Mapping[str, str | None]) -> list[Message]:
-    """Return the rows of IncrementalAlterConfigs. None restores a setting's default."""
-    return [
+async def alter_configs(
+    send: Send, kind: int, name: str, config: Mapping[str, str | None], subject: str, *, validate_only: bool = False
+) -> None:
+    """Change the settings of a topic or a broker. None restores a setting's default. Errors name ``subject``."""
+    rows = [
         {"name": key, "config_operation": _DELETE if value is None else _SET, "value": value}
         for key, value in config.items()
     ]
-
-
-async def _configure(
-    connections: Connections, name: str, config: Mapping[str, str | None], *, validate_only: bool
-) -> None:
-    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": config_changes(config)}
+    resource = {"resource_type": kind, "resource_name": name, "configs": rows}
     message = {"resources": [resource], "validate_only": validate_only}
-    for result in (await connections.request_any(Api.INCREMENTAL_ALTER_CONFIGS, message))["responses"]:
-        check(result, f"alter topic {name}")
+    for result in (await send(Api.INCREMENTAL_ALTER_CONFIGS, message))["responses"]:
+        check(result, f"alter {subject}")
 
 
 async def _has_settings(connections: Connections, name: str, config: Mapping[str, str | None], address: str) -> bool:

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
 
 from quorate.common import properties
@@ -15,17 +16,13 @@ from quorate.common.text_table import printable
 from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError, UnreachableError
-from quorate.inspection.kafka import ClientProperties, KafkaClient, read_client_properties
-from quorate.inspection.kafka.connections import check
+from quorate.inspection.kafka import ClientProperties, KafkaClient, read_client_properties, topics
 from quorate.kafka.protocol import Api, Message
 
 Value = TypeVar("Value")
 
 TIMEOUT: Final = 1 * MINUTE
 """Kafka's ``default.api.timeout.ms``."""
-TOPIC: Final = 2
-BROKER: Final = 4
-"""The types of configuration resources."""
 
 
 class _StoreOnce(argparse.Action):
@@ -171,20 +168,13 @@ async def connect(
 
 async def describe_configs(client: KafkaClient, kind: int, name: str) -> list[Message]:
     """Return all settings of a topic or a broker with their sources and synonyms, by name."""
-    resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None}
-
-    async def attempt() -> list[Message]:
-        message = {"resources": [resource], "include_synonyms": True}
-        (result,) = (await request_about(client, kind, name, Api.DESCRIBE_CONFIGS, message))["results"]
-        check(result, f"describe the settings of {name or 'the cluster'}")
-        return sorted(result["configs"], key=lambda row: row["name"])
-
-    return await client.retry(attempt)
+    send = partial(request_about, client, kind, name)
+    return await client.retry(lambda: topics.describe_configs(send, kind, name, name or "the cluster"))
 
 
 async def request_about(client: KafkaClient, kind: int, name: str, api: Api, message: Message) -> Message:
     """Send a request about the settings of a resource. Only a broker itself knows its settings."""
-    if kind != BROKER or not name:
+    if kind != topics.BROKER or not name:
         return await client.request_any(api, message)
     for broker in (await client.cluster()).brokers:
         if str(broker.id) == name:

@@ -4,23 +4,13 @@ import argparse
 import asyncio
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
-from quorate.cli.commands.tool.common import (
-    BROKER,
-    TOPIC,
-    Parser,
-    connect,
-    describe_configs,
-    only_with,
-    request_about,
-    write,
-)
+from quorate.cli.commands.tool.common import Parser, connect, describe_configs, only_with, request_about, write
 from quorate.errors import UsageError
 from quorate.inspection.kafka import KafkaClient
-from quorate.inspection.kafka.connections import check
-from quorate.inspection.kafka.topics import config_changes
-from quorate.kafka.protocol import Api
+from quorate.inspection.kafka.topics import BROKER, TOPIC, alter_configs
 from quorate.kafka.security.login import SCRAM_HASHES
 
 _TYPES: Final = ("topics", "brokers", "users")
@@ -110,18 +100,15 @@ def _or_null(value: str | None) -> str:
 
 
 async def _alter(client: KafkaClient, kind: str, name: str, changes: Mapping[str, str | None]) -> None:
-    async def alter_broker() -> None:
-        message = {"resources": [{"resource_type": BROKER, "resource_name": name, "configs": config_changes(changes)}]}
-        for result in (await request_about(client, BROKER, name, Api.INCREMENTAL_ALTER_CONFIGS, message))["responses"]:
-            check(result, f"alter the settings of {f'broker {name}' if name else 'the cluster'}")
-
     if kind == "topics":
         # Apache's tool accepts the deletion of any name, such as a setting of an older Kafka.
         known = {setting.name for setting in await client.topic_settings(name)}
         config = {key: value for key, value in changes.items() if value is not None or key in known}
         await client.alter_topic(name, config=config)
     elif kind == "brokers":
-        await client.retry(alter_broker)
+        subject = f"the settings of {f'broker {name}' if name else 'the cluster'}"
+        send = partial(request_about, client, BROKER, name)
+        await client.retry(lambda: alter_configs(send, BROKER, name, changes, subject))
     else:
         from quorate.testing.kafka_admin import add_scram_users
 
