@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Self
 
@@ -28,7 +28,7 @@ from quorate.zookeeper.client.session import UnsentError
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Event, KeeperState, Op
 from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
-__all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient"]
+__all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient", "four_letter_word"]
 
 _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NO_NODE: (NotFoundError, "it does not exist"),
@@ -53,7 +53,7 @@ _READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC, 
 _PERMISSIONS: Final = (("c", 4), ("d", 8), ("r", 1), ("w", 2), ("a", 16))
 _PIPELINE: Final = 200
 """The number of requests in flight while a tree is read or deleted."""
-_SRVR_MAX: Final = 64 << 10
+_RESPONSE_MAX: Final = 64 << 10
 
 
 @dataclass(frozen=True)
@@ -329,17 +329,8 @@ class ZooKeeperClient:
 
     async def mode(self, host: str, port: int, timeout_s: float) -> str:
         """Return one server's mode as ``srvr`` reports it, or "" if it does not serve. Raises UnreachableError."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                reader, writer = await asyncio.open_connection(host, port, ssl=self._tls)
-                with closing(writer):
-                    writer.write(b"srvr")
-                    text = b""
-                    while len(text) < _SRVR_MAX and (more := await reader.read(_SRVR_MAX)):
-                        text += more
-        except (OSError, TimeoutError) as error:
-            raise UnreachableError(f"cannot reach ZooKeeper at {host}:{port}: {str(error) or 'no response'}") from None
-        return text.decode("latin-1").partition("\nMode: ")[2].partition("\n")[0]
+        text = await four_letter_word(host, port, b"srvr", self._tls, timeout_s)
+        return text.partition("\nMode: ")[2].partition("\n")[0]
 
     async def configuration(self) -> Configuration:
         """Return the ensemble's newest configuration. Raises InspectionError for a standalone server."""
@@ -364,6 +355,23 @@ class ZooKeeperClient:
         except ValueError as error:
             reason = f"{CONFIG_NODE} is invalid: {error}" if data else "it is standalone"
             raise InspectionError(f"ZooKeeper at {self._hosts} has no member list: {reason}") from None
+
+
+async def four_letter_word(host: str, port: int, word: bytes, tls: ssl.SSLContext | None, timeout_s: float) -> str:
+    """Return the start of one server's response to a word such as ``srvr``. Raises UnreachableError."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(host, port, ssl=tls)
+            try:
+                writer.write(word)
+                text = b""
+                while len(text) < _RESPONSE_MAX and (more := await reader.read(_RESPONSE_MAX)):
+                    text += more
+            finally:
+                writer.transport.abort()
+    except (OSError, TimeoutError) as error:
+        raise UnreachableError(f"cannot reach ZooKeeper at {host}:{port}: {str(error) or 'no response'}") from None
+    return text.decode("latin-1")
 
 
 def _changes(known: dict[str, Stat], path: str, znode: Znode | None) -> Iterator[ZnodeChange]:

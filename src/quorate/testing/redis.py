@@ -1,6 +1,5 @@
 """The real Redis or Valkey servers of a test cluster, and the sentinels that monitor them."""
 
-import socket
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -8,12 +7,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.sentinel import MASTER, STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.protocol import resp
+from quorate.inspection.errors import InspectionError, UnreachableError
+from quorate.inspection.sentinel import SentinelInspector
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Member, Service, wait_for
 
@@ -37,23 +36,9 @@ class _RespService(Service):
         return self._password(ADMIN) or None
 
     def _command(self, address: str, *words: str, timeout: float = TIMEOUT / SECOND) -> Any:
-        """Return the reply to a command. Raises ClusterError for an error reply, or OSError."""
-        commands = [*([("AUTH", self.password)] if self.password else []), words]
-        host, port = split_host_port(address)
-        parser, context = resp.ReplyParser(), self.ssl_context()
-        replies: list[Any] = []
-        with (
-            socket.create_connection((host, port), timeout) as plain,
-            context.wrap_socket(plain, server_hostname=host) if context else plain as connection,
-        ):
-            connection.sendall(b"".join(resp.command(*command) for command in commands))
-            while len(replies) < len(commands):
-                if not (data := connection.recv(1 << 16)):
-                    raise ConnectionError(f"{address} closed the connection")
-                replies += parser.feed(data)
-        if isinstance(replies[-1], resp.ReplyError):
-            raise ClusterError(f"{address} rejected {words[0]}: {replies[-1]}")
-        return replies[-1]
+        """Return the reply to a command. Raises InspectionError."""
+        client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=self.password or "")
+        return self._client.run(client.execute(address, words))[0]
 
 
 class RedisService(_RespService):
@@ -73,7 +58,7 @@ class RedisService(_RespService):
         """Delete all keys, scripts and functions."""
         master = self.leader.address
         self._command(master, "FLUSHALL")
-        with suppress(ClusterError):  # Redis 6 has no functions.
+        with suppress(InspectionError):  # Redis 6 has no functions.
             self._command(master, "FUNCTION", "FLUSH")
         for member in self.members:
             if member.pid:
@@ -152,7 +137,7 @@ class SentinelService(_RespService):
         """Return what each responsive sentinel knows about the master."""
         views = []
         for address in self.addresses:
-            with suppress(OSError):
+            with suppress(UnreachableError):
                 views.append(
                     _mapping(self._command(address, "SENTINEL", "MASTER", MASTER, timeout=_QUERY_TIMEOUT / SECOND))
                 )

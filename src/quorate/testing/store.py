@@ -1,13 +1,13 @@
 """The key-value store of a test cluster."""
 
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from quorate.common.time_units import SECOND
 from quorate.kv.client.aio import Client
 from quorate.kv.client.records import delete
 from quorate.kv.protocol.commands import DELETE_RANGE, Write
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.members import HostsService
+from quorate.testing.members import HostsService, Value
 
 
 class KvService(HostsService):
@@ -23,24 +23,21 @@ class KvService(HostsService):
         """Advance the clock, expiring the leases whose TTL has passed."""
         super().advance(seconds)
         # This write is ordered after the expiries in the log.
-        self._write(delete("quorate/advance"))
+        self._run(lambda client: client.commit([], [delete("quorate/advance")]))
 
     def reset(self) -> None:
         """Delete all keys."""
-        self._write(Write(DELETE_RANGE, b"\0", b""))
+        self._run(lambda client: client.commit([], [Write(DELETE_RANGE, b"\0", b"")]))
 
-    def _write(self, write: Write) -> None:
-        async def commit() -> None:
+    def _run(self, work: Callable[[Client], Awaitable[Value]]) -> Value:
+        """Call ``work`` with a client of the leader."""
+
+        async def run(address: str) -> Value:
             async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context()) as client:
-                await client.commit([], [write])
+                return await work(client)
 
-        address = self.leader.address
-        self._client.run(commit())
+        return self._client.run(run(self.leader.address))
 
     def _remains(self) -> object:
-        async def status(address: str) -> dict[str, Any]:
-            async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context()) as client:
-                return await client.status()
-
-        found = self._client.run(status(self.leader.address))
+        found = self._run(Client.status)
         return [found[name] for name in ("keys", "leases", "delays", "intents", "watches")]

@@ -1,6 +1,5 @@
 """The ZooKeeper ensemble of a test cluster."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -10,7 +9,7 @@ from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
 from quorate.inspection.errors import NotEmptyError, NotFoundError
-from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.inspection.zookeeper import ZooKeeperClient, four_letter_word
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
@@ -127,16 +126,11 @@ class ZooKeeperService(HostsService):
         return self._run(work)
 
     def _has_clients(self) -> bool:
-        async def connections(address: str) -> bytes:
-            reader, writer = await asyncio.open_connection(*split_host_port(address), ssl=self.ssl_context())
-            try:
-                writer.write(b"cons")
-                return await reader.read()
-            finally:
-                writer.transport.abort()
-
         registry = self._parts.specs.get("consul")
         own = registry.nodes if registry else 0
-        listings = [self._client.run(connections(address)) for address in self.addresses]
+        listings = [
+            self._client.run(four_letter_word(host, port, b"cons", self.ssl_context(), TIMEOUT / SECOND))
+            for host, port in map(split_host_port, self.addresses)
+        ]
         # A server that refuses the word or the connection does not even list this connection.
-        return not all(b"queued=" in each for each in listings) or b"".join(listings).count(b"sid=") > own
+        return not all("queued=" in each for each in listings) or "".join(listings).count("sid=") > own
