@@ -140,7 +140,8 @@ def zookeeper_options() -> argparse.ArgumentParser:
     return parser
 
 
-def _timeout(arguments: argparse.Namespace) -> float:
+def timeout(arguments: argparse.Namespace) -> float:
+    """Return the seconds of ``--timeout``. Raises UsageError."""
     if not 0 < arguments.timeout <= DAY // SECOND:
         raise UsageError(f"--timeout: expected more than 0 and at most {DAY // SECOND}, found {arguments.timeout:g}")
     return float(arguments.timeout)
@@ -184,7 +185,7 @@ def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
     elif login is None and "user" in found:
         login = Login(found["mechanism"], found["user"], found["password"])
     context = _tls(arguments, found) if file.tls is None or arguments.cacert or arguments.cert else file.tls
-    return KafkaClient(target.address, tls=context, login=login, timeout=_timeout(arguments))
+    return KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments))
 
 
 def zookeeper_client(arguments: argparse.Namespace) -> "ZooKeeperClient":
@@ -198,4 +199,4 @@ def zookeeper_client(arguments: argparse.Namespace) -> "ZooKeeperClient":
         logins = [(arguments.mechanism or "digest", os.fsencode(f"{arguments.user}:{password}"))]
     elif "user" in found:
         logins = [("sasl", f"{found['user']}:{found['password']}".encode())]
-    return ZooKeeperClient(address, tls=_tls(arguments, found), credentials=logins, timeout=_timeout(arguments))
+    return ZooKeeperClient(address, tls=_tls(arguments, found), credentials=logins, timeout=timeout(arguments))

@@ -27,6 +27,19 @@ def add_argument(parser: argparse._ActionsContainer) -> None:
     )
 
 
+def add_target_arguments(parser: argparse.ArgumentParser, what: str, endpoint: str, variable: str, step: str) -> None:
+    """Add the options that ``target`` reads, and ``--timeout``. ``what`` and ``step`` are words for their help."""
+    parser.add_argument(
+        "--address",
+        metavar="HOST:PORT[,…]",
+        help=f"{what}, as `quorate up` prints them after `{endpoint}` (default: ${variable}, or the running cluster)",
+    )
+    add_argument(parser)
+    parser.add_argument(
+        "--timeout", type=float, default=5.0, metavar="SECONDS", help=f"timeout for each {step} (default: %(default)g)"
+    )
+
+
 def target(arguments: argparse.Namespace, endpoint: str, variable: str) -> Target:
     """Return the servers from ``--address``, ``--data-dir``, the environment ``variable``, or discovery.
 

@@ -7,7 +7,7 @@ import argparse
 import json
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from quorate.cli import output, running_cluster, tls
@@ -27,20 +27,7 @@ _TXN_HELP = """a JSON document: {"if": [{"key": …, "version"|"revision"|"exist
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
-    common.add_argument(
-        "--address",
-        metavar="HOST:PORT[,…]",
-        help=f"member addresses, as `quorate up` prints them after `kv` (default: ${ENVIRONMENT}, "
-        "or the running cluster)",
-    )
-    running_cluster.add_argument(common)
-    common.add_argument(
-        "--timeout",
-        type=float,
-        default=5.0,
-        metavar="SECONDS",
-        help="timeout for each operation (default: %(default)g)",
-    )
+    running_cluster.add_target_arguments(common, "member addresses", "kv", ENVIRONMENT, "operation")
     output.add_argument(common)
     tls.add_arguments(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
@@ -81,12 +68,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the action, and return its exit status. Raises UsageError or QuorateError."""
+    """Run the action, and return 0. Raises UsageError or QuorateError."""
     address, credentials = running_cluster.target(arguments, "kv", ENVIRONMENT)
-    action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
     with Client(address, timeout=arguments.timeout, tls=tls.context(arguments, credentials)) as client:
         try:
-            return action(client, arguments)
+            _ACTIONS[arguments.action](client, arguments)
         except ConflictError as error:
             if arguments.json:
                 output.print_json(
@@ -102,9 +88,10 @@ def run(arguments: argparse.Namespace) -> int:
                     }
                 )
             raise
+    return 0
 
 
-def _get(client: Client, arguments: argparse.Namespace) -> int:
+def _get(client: Client, arguments: argparse.Namespace) -> None:
     item = client.get(arguments.key, revision=arguments.revision, staleness=arguments.staleness)
     if item is None:
         raise QuorateError(f"there is no key {arguments.key}")
@@ -112,30 +99,26 @@ def _get(client: Client, arguments: argparse.Namespace) -> int:
         output.print_json(_shown(item))
     else:
         output.print_value(item.value)
-    return 0
 
 
-def _set(client: Client, arguments: argparse.Namespace) -> int:
+def _set(client: Client, arguments: argparse.Namespace) -> None:
     value = sys.stdin.buffer.read() if arguments.value == "-" else os.fsencode(arguments.value)
     version = client.put(arguments.key, value, version=arguments.expected)
     output.print_result(arguments, version, {**_key_fields(arguments.key), "version": version})
-    return 0
 
 
-def _delete(client: Client, arguments: argparse.Namespace) -> int:
+def _delete(client: Client, arguments: argparse.Namespace) -> None:
     if not client.delete(arguments.key, version=arguments.expected):
         raise QuorateError(f"there is no key {arguments.key}")
     output.print_result(arguments, None, {**_key_fields(arguments.key), "deleted": True})
-    return 0
 
 
-def _compact(client: Client, arguments: argparse.Namespace) -> int:
+def _compact(client: Client, arguments: argparse.Namespace) -> None:
     oldest = client.compact(arguments.revision)
     output.print_result(arguments, oldest, {"revision": oldest})
-    return 0
 
 
-def _list(client: Client, arguments: argparse.Namespace) -> int:
+def _list(client: Client, arguments: argparse.Namespace) -> None:
     options = {"limit": arguments.limit, "keys_only": arguments.keys, "revision": arguments.revision}
     for item in client.list(arguments.prefix, **options):
         if arguments.json:
@@ -144,10 +127,9 @@ def _list(client: Client, arguments: argparse.Namespace) -> int:
             output.print_line(item.key)
         else:
             output.print_line(item.key, item.value)
-    return 0
 
 
-def _watch(client: Client, arguments: argparse.Namespace) -> int:
+def _watch(client: Client, arguments: argparse.Namespace) -> None:
     for number, event in enumerate(client.watch(arguments.prefix, after=arguments.after), 1):
         if arguments.json:
             output.print_json(_change(event))
@@ -158,10 +140,9 @@ def _watch(client: Client, arguments: argparse.Namespace) -> int:
         sys.stdout.flush()
         if number == arguments.count:
             break
-    return 0
 
 
-def _txn(client: Client, arguments: argparse.Namespace) -> int:
+def _txn(client: Client, arguments: argparse.Namespace) -> None:
     name = "standard input" if arguments.file == "-" else arguments.file
     try:
         if arguments.file == "-":
@@ -182,7 +163,6 @@ def _txn(client: Client, arguments: argparse.Namespace) -> int:
         output.print_json({"revision": done.revision, "versions": done.versions})
     else:
         output.print_line(f"committed at revision {done.revision}")
-    return 0
 
 
 def _parts(document: dict[str, Any], name: str, where: str) -> Iterable[tuple[int, dict[str, Any]]]:

@@ -7,13 +7,11 @@ running the same command again completes the change. ``cli.ensemble_members`` ha
 """
 
 import argparse
-import os
 
 from quorate.cli import connection, output
 from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
-from quorate.common.time_units import DAY, SECOND
 from quorate.errors import UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
@@ -91,15 +89,9 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("--file and --data-dir exclude each other")
     if arguments.action in ("add", "replace") and not (arguments.client and arguments.http):
         raise UsageError("a member of the store needs --peer, --client and --http")
-    if not 0 < arguments.timeout <= DAY // SECOND:
-        raise UsageError(
-            f"--timeout: expected more than 0 and at most {DAY // SECOND} seconds, found {arguments.timeout:g}"
-        )
-    cluster = AdminClient(sockets(arguments.file or discovery.find_folder(arguments.data_dir)), arguments.timeout)
-    query = f"?timeout_ms={int(arguments.timeout * 1000)}"
-    if arguments.action == "list":
-        _list(cluster, arguments.json)
-        return 0
+    timeout = connection.timeout(arguments)
+    cluster = AdminClient(sockets(arguments.file or discovery.find_folder(arguments.data_dir)), timeout)
+    query = f"?timeout_ms={int(timeout * 1000)}"
     if arguments.action in ("add", "replace"):
         addresses = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
         for text in addresses.values():
@@ -116,13 +108,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _force(arguments: argparse.Namespace) -> None:
     from quorate.node.maintenance.forced_members import force
-    from quorate.zookeeper.config import environment, parser
+    from quorate.zookeeper.config import environment
 
-    if arguments.config is None:
-        config = environment.parse(os.environ, parser.read_file, os.path.exists)
-    else:
-        config = environment.load(arguments.config)
-    summary = force(config)
+    summary = force(environment.load(arguments.config))
     output.print_result(arguments, summary, {"summary": summary})
 
 

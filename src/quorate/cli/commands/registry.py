@@ -8,7 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -25,16 +25,7 @@ TOKEN_FILE = "CONSUL_HTTP_TOKEN_FILE"
 
 def connection_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the connection options, which ``quorate lock`` shares."""
-    parser.add_argument(
-        "--address",
-        metavar="HOST:PORT[,…]",
-        help=f"HTTP addresses of members, as `quorate up` prints them after `consul` (default: ${ENVIRONMENT}, "
-        "or the running cluster)",
-    )
-    running_cluster.add_argument(parser)
-    parser.add_argument(
-        "--timeout", type=float, default=5.0, metavar="SECONDS", help="timeout for each request (default: %(default)g)"
-    )
+    running_cluster.add_target_arguments(parser, "HTTP addresses of members", "consul", ENVIRONMENT, "request")
     parser.add_argument(
         "--token",
         help=f"the Consul ACL token; other users can see it while the command starts (default: ${TOKEN})",
@@ -127,26 +118,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the action, and return its exit status. Raises UsageError or QuorateError."""
+    """Run the action, and return 0. Raises UsageError or QuorateError."""
     address, options = client_options(arguments)
     if arguments.action == "register" and arguments.ttl:
-        return asyncio.run(_register_with_ttl(aio.Client(address, **options), arguments))
-    action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
-    with Client(address, **options) as client:
-        return action(client, arguments)
+        asyncio.run(_register_with_ttl(aio.Client(address, **options), arguments))
+    else:
+        with Client(address, **options) as client:
+            _ACTIONS[arguments.action](client, arguments)
+    return 0
 
 
-def _list(client: Client, arguments: argparse.Namespace) -> int:
+def _list(client: Client, arguments: argparse.Namespace) -> None:
     services = client.services()
     if arguments.json:
         for name, tags in services.items():
             output.print_json({"service": name, "tags": tags})
     else:
         output.print_table(("SERVICE", "TAGS"), [(name, sorted(tags)) for name, tags in services.items()])
-    return 0
 
 
-def _describe(client: Client, arguments: argparse.Namespace) -> int:
+def _describe(client: Client, arguments: argparse.Namespace) -> None:
     found = client.instances(arguments.service, healthy=arguments.healthy)
     if not found:
         kind = "healthy instance" if arguments.healthy else "instance"
@@ -160,10 +151,9 @@ def _describe(client: Client, arguments: argparse.Namespace) -> int:
             for one in found
         ]
         output.print_table(("ID", "ADDRESS", "STATUS", "TAGS", "NODE", "OUTPUT"), rows)
-    return 0
 
 
-def _watch(client: Client, arguments: argparse.Namespace) -> int:
+def _watch(client: Client, arguments: argparse.Namespace) -> None:
     before: Sequence[ServiceInstance] = ()
     if arguments.run and shutil.which(arguments.run[0]) is None:
         raise UsageError(f"{arguments.run[0]}: there is no such command")
@@ -186,19 +176,17 @@ def _watch(client: Client, arguments: argparse.Namespace) -> int:
         before = found
         if number == arguments.count:
             break
-    return 0
 
 
-def _register(client: Client, arguments: argparse.Namespace) -> int:
+def _register(client: Client, arguments: argparse.Namespace) -> None:
     targets = {"HTTP": arguments.http, "TCP": arguments.tcp}
     check = {name: target for name, target in targets.items() if target}
     if check:
         check["Interval"] = f"{duration.seconds('--interval', arguments.interval):g}s"
     _print_id(client.define(arguments.service, **_instance(arguments), check=check), arguments)
-    return 0
 
 
-async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) -> int:
+async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) -> None:
     """Register an instance, and keep it alive until a signal arrives."""
     ended = asyncio.Event()
     async with client:
@@ -209,17 +197,15 @@ async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) 
                 asyncio.get_running_loop().add_signal_handler(number, ended.set)
         _print_id(registration.id, arguments)
         await ended.wait()
-    return 0
 
 
-def _deregister(client: Client, arguments: argparse.Namespace) -> int:
+def _deregister(client: Client, arguments: argparse.Namespace) -> None:
     if not client.deregister(arguments.id, node=arguments.node):
         everywhere = (one for name in client.services() for one in client.instances(name, healthy=False))
         nodes = sorted({one.node for one in everywhere if one.id == arguments.id})
         where = f" on {arguments.node or 'this host'}; expected --node with one of: {', '.join(nodes)}" if nodes else ""
         raise QuorateError(f"there is no instance {arguments.id}{where}")
     output.print_result(arguments, None, {"id": arguments.id, "deleted": True})
-    return 0
 
 
 def _instance(arguments: argparse.Namespace) -> dict[str, Any]:

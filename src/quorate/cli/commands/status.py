@@ -18,6 +18,7 @@ from quorate.cluster import discovery
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
+from quorate.common.address import join_host_port
 from quorate.common.text_table import printable, table
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import parse_address
@@ -134,7 +135,7 @@ class _Member:
     def __init__(self, host: str, port: int, kinds: tuple[Service, ...]) -> None:
         self.host = host
         self.port = port
-        self.shown = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self.shown = join_host_port(host, port)
         self.kinds = kinds
         self.probes = [(service, index) for service in kinds for index in range(len(service.probes))]
         usual = [kind.probes[index].default_port for kind, index in self.probes]

@@ -2,12 +2,10 @@
 
 import argparse
 import logging
-import os
 
 from quorate.cli import logs, strict_config
 from quorate.runtime.disk.secret_files import serve_privately
 from quorate.zookeeper.config import environment
-from quorate.zookeeper.config import parser as zoocfg
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -22,12 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    if arguments.file is None:
-        config = environment.parse(os.environ, zoocfg.read_file, os.path.exists, arguments.strict_config)
-    else:
-        config = environment.parse_file(
-            arguments.file, os.environ, zoocfg.read_file, os.path.exists, arguments.strict_config
-        )
+    config = environment.load(arguments.file, arguments.strict_config)
     logs.configure(arguments.log_level, config.my_id)
     serve_privately(config.file)
     log = logging.getLogger(__name__)

@@ -287,9 +287,11 @@ def _mounted_file(
     return found
 
 
-def load(file: str) -> MemberConfig:
-    """Return the configuration that a server gets from the zoo.cfg ``file`` in this environment. Raises ConfigError."""
-    return parse_file(file, os.environ, parser.read_file, os.path.exists)
+def load(file: str | None, strict: bool = False) -> MemberConfig:
+    """Return the configuration from the zoo.cfg ``file`` or, without one, the variables. Raises ConfigError."""
+    if file is None:
+        return parse(os.environ, parser.read_file, os.path.exists, strict)
+    return parse_file(file, os.environ, parser.read_file, os.path.exists, strict)
 
 
 def parse_file(

@@ -1,11 +1,9 @@
 """``kafka-broker-api-versions``, ``kafka-cluster cluster-id`` and ``kafka-metadata-quorum describe --status``."""
 
-import argparse
-import asyncio
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
-from quorate.cli.commands.tool.common import Parser, connect, write
+from quorate.cli.commands.tool.common import Parser, run, write
 from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.kafka.connections import address_of, check
@@ -15,20 +13,11 @@ from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.apis import VERSIONS
 
 
-def _run(arguments: argparse.Namespace, work: Callable[[KafkaClient], Awaitable[None]], brokers: int = 1) -> int:
-    async def connected() -> None:
-        async with connect(arguments, brokers=brokers) as client:
-            await work(client)
-
-    asyncio.run(connected())
-    return 0
-
-
 def broker_api_versions(words: Sequence[str]) -> int:
     parser = Parser("kafka-broker-api-versions")
     parser.add_connection()
     # Unlike the other tools, the original fails at once if it cannot connect.
-    return _run(parser.parse_args(words), _print_versions, brokers=0)
+    return run(parser.parse_args(words), _print_versions, brokers=0)
 
 
 async def _print_versions(client: KafkaClient) -> None:
@@ -60,7 +49,7 @@ def cluster_id(words: Sequence[str]) -> int:
     async def work(client: KafkaClient) -> None:
         write(f"Cluster ID: {(await client.cluster()).id}")
 
-    return _run(parser.parse_args(words), work)
+    return run(parser.parse_args(words), work)
 
 
 def metadata_quorum(words: Sequence[str]) -> int:
@@ -68,7 +57,7 @@ def metadata_quorum(words: Sequence[str]) -> int:
     parser.add_connection()
     parser.add_argument("action", choices=["describe"])
     parser.add_argument("--status", action="store_true", required=True)
-    return _run(parser.parse_args(words), lambda client: client.retry(lambda: _print_quorum(client)))
+    return run(parser.parse_args(words), lambda client: client.retry(lambda: _print_quorum(client)))
 
 
 async def _print_quorum(client: KafkaClient) -> None:

@@ -166,6 +166,17 @@ async def connect(
         yield client
 
 
+def run(arguments: argparse.Namespace, work: Callable[[KafkaClient], Awaitable[None]], brokers: int = 1) -> int:
+    """Call ``work`` with the client of ``connect``, and return the exit status 0."""
+
+    async def connected() -> None:
+        async with connect(arguments, brokers=brokers) as client:
+            await work(client)
+
+    asyncio.run(connected())
+    return 0
+
+
 async def describe_configs(client: KafkaClient, kind: int, name: str) -> list[Message]:
     """Return all settings of a topic or a broker with their sources and synonyms, by name."""
     send = partial(request_about, client, kind, name)

@@ -1,13 +1,12 @@
 """``kafka-configs``, for the settings of topics and brokers, and for new SCRAM credentials."""
 
 import argparse
-import asyncio
 import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from quorate.cli.commands.tool.common import Parser, connect, describe_configs, only_with, request_about, write
+from quorate.cli.commands.tool.common import Parser, describe_configs, only_with, request_about, run, write
 from quorate.errors import UsageError
 from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.kafka.topics import BROKER, TOPIC, alter_configs
@@ -64,13 +63,9 @@ def main(words: Sequence[str]) -> int:
         raise UsageError("--alter requires the name of an entity, and --add-config or --delete-config")
     if kind == "users" and (deleted or not changes or changes.keys() - SCRAM_HASHES.keys()):
         raise UsageError(f"for users, only --alter --add-config with {' or '.join(SCRAM_HASHES)} is supported")
-
-    async def run() -> None:
-        async with connect(arguments) as client:
-            await (_alter(client, kind, name, changes) if changes else _describe(client, kind, name, arguments.all))
-
-    asyncio.run(run())
-    return 0
+    if changes:
+        return run(arguments, lambda client: _alter(client, kind, name, changes))
+    return run(arguments, lambda client: _describe(client, kind, name, arguments.all))
 
 
 async def _describe(client: KafkaClient, kind: str, name: str | None, everything: bool) -> None:

@@ -24,13 +24,11 @@ _WORD: Final = re.compile(r""""([^"]*)"|'([^']*)'|(\S+)""")
 
 def server(words: Sequence[str]) -> int:
     from quorate.zookeeper.config import environment
-    from quorate.zookeeper.config.parser import read_file
 
     parser = Parser("zkServer.sh", description="In the images, start-foreground [ZOO.CFG] starts the server.")
     parser.add_argument("action", choices=["status"])
     parser.add_argument("file", metavar="ZOO.CFG", nargs="?")
-    file = parser.parse_args(words).file
-    config = environment.load(file) if file else environment.parse(os.environ, read_file, os.path.exists)
+    config = environment.load(parser.parse_args(words).file or None)
     if config.client_address is None:
         raise UsageError("the server has only a TLS port: use `quorate status --cacert FILE HOST:PORT`")
     host, port = config.client_address
