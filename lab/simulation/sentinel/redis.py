@@ -66,7 +66,8 @@ class RedisConnection(RedisHandler):
 
     def received(self, data: bytes) -> None:
         self.last_request_at = self._server.env.now()
-        self._pending += self._requests.feed(data)
+        self._requests.add(data)
+        self._pending += iter(self._requests.take, None)
         if self._server.delay_of is not None and not self._delayed and (delay := self._server.delay_of(self, data)):
             self._delayed = True
             self._server.env.call_at(self._server.env.now() + delay, self._end_delay)
@@ -163,7 +164,8 @@ class MasterLink(RedisHandler):
                 return
             self._buffer = rest[size:]
             self._on_sync_reply(line.decode().split(), rest[:size])
-        self._unapplied += self._stream.feed(self._buffer)
+        self._stream.add(self._buffer)
+        self._unapplied += iter(self._stream.take, None)
         self._buffer = b""
         self.apply()
 

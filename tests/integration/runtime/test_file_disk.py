@@ -156,8 +156,6 @@ def test_one_sync_covers_all_that_is_queued(harness: Harness) -> None:
     syncs = harness.disk.syncs
     assert 1 <= syncs.count - before < count // 4
     assert 0 < syncs.max_ms <= syncs.total_ms
-    syncs.reset()
-    assert (syncs.count, syncs.total_ms, syncs.max_ms, syncs.slow) == (0, 0.0, 0.0, 0)
 
 
 def test_a_sync_comes_before_the_rename_that_follows_it(
@@ -489,7 +487,6 @@ def test_slow_sync_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture)
     harness = Harness(tmp_path)
     harness.disk = FileDisk(str(tmp_path), harness.loop, slow_sync_ms=0.0)
     harness.run([Write("f", 0, [b"x"]), Sync("f")])
-    assert harness.disk.syncs.slow == 1
     assert f"sync of {tmp_path}/f took" in caplog.text
     harness.close()
 

@@ -59,7 +59,7 @@ def test_a_services_instances_are_sorted_and_follow_each_change() -> None:
     assert catalog.instances("web") is catalog.instances("web")
     catalog.set(first.key, first, 3)
     catalog.set(DB.key, DB, 4)
-    assert (catalog.instances("web"), catalog.services()["web"].tags) == ((first, WEB), ["a", "b", "c"])
+    assert catalog.instances("web") == (first, WEB)
     catalog.set(WEB.key, None, 5)
     assert (catalog.instances("web"), catalog.with_id("w"), catalog.on_node(HOST)) == ((first,), (DB,), (first,))
 

@@ -62,7 +62,8 @@ class Socket:
         if self._remote.backlog is not None:
             self._remote.backlog.append(lambda: self._arrive(data))
             return
-        for words in self._requests.feed(data):
+        self._requests.add(data)
+        for words in iter(self._requests.take, None):
             if self.open:
                 self.push(self._remote.handle(self, [word.decode("latin-1") for word in words]))
 

@@ -112,9 +112,6 @@ class Standalone:
     def send_to_learner(self, link: int, message: Service) -> None:
         raise LocalProtocolError("a standalone server has no learners")
 
-    def receive(self, sender: int, message: Message) -> None:
-        raise LocalProtocolError("a standalone server has no peers")
-
     def persisted(self, token: int) -> None:
         self.outbox.persisted(token)
         self._consider_serving()

@@ -41,11 +41,6 @@ class Service:
         self._sorted = None
         self.index = max(self.index, index)
 
-    @property
-    def tags(self) -> list[str]:
-        """The tags of all instances, sorted."""
-        return sorted({tag for instance in self.instances for tag in instance.tags})
-
 
 class Catalog:
     """All instances, nodes and documents. ``table_index`` returns the index of a table's last change."""

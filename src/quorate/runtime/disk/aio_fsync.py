@@ -46,7 +46,6 @@ class KernelSync:
         self._iocbs = ctypes.pointer(ctypes.c_void_p(ctypes.addressof(self._iocb)))
         self._events = ctypes.create_string_buffer(_EVENT.size * MAX_IN_FLIGHT)
         self.wakeup = wakeup
-        self.in_flight = 0
 
     def submit(self, fd: int, tag: int, whole: bool) -> None:
         """Start an fsync if ``whole``, otherwise an fdatasync. Raises OSError."""
@@ -57,7 +56,6 @@ class KernelSync:
             self._prepared = request
         if self._syscall(self._submit, self._context, _C_ONE, self._iocbs) != 1:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        self.in_flight += 1
 
     def ended(self, at_least: int = 0) -> list[tuple[int, int]]:
         """Return (tag, errno or 0) for each completed sync, waiting until there are ``at_least`` that many."""
@@ -65,7 +63,6 @@ class KernelSync:
         count = self._syscall(self._getevents, self._context, least, _C_MAX_IN_FLIGHT, self._events, None)
         if count < 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        self.in_flight -= count
         found: list[tuple[int, int]] = []
         for index in range(count):
             tag, _, result, _ = _EVENT.unpack_from(self._events, index * _EVENT.size)

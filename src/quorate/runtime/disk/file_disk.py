@@ -59,21 +59,16 @@ _REOPEN_DELAY: Final = 20 * MILLISECOND
 class SyncStatistics:
     """Sync durations in milliseconds. The disk's thread writes them, and any thread may read them."""
 
-    __slots__ = ("count", "max_ms", "slow", "total_ms")
+    __slots__ = ("count", "max_ms", "total_ms")
 
     def __init__(self) -> None:
-        self.reset()
-
-    def reset(self) -> None:
         self.count = 0
         self.total_ms = 0.0
         self.max_ms = 0.0
-        self.slow = 0
-        """The number of syncs that exceeded the disk's threshold."""
 
     def add(self, ms: float, slow: bool) -> None:
+        """Record a sync. ``slow`` tells a subclass whether it exceeded the disk's threshold."""
         self.count += 1
-        self.slow += slow
         self.total_ms += ms
         if ms > self.max_ms:
             self.max_ms = ms

@@ -47,7 +47,7 @@ class RequestParser:
         self._at = 0
 
     def take(self) -> list[bytes] | None:
-        """Return the next complete request, or None. Empty requests are skipped."""
+        """Return the next complete request, or None. Empty requests are skipped. Raises ProtocolError."""
         buffer = self._buffer
         while self._at < len(buffer):
             at = self._at
@@ -76,22 +76,6 @@ class RequestParser:
         self._buffer = buffer[self._at :]
         self._at = 0
         return None
-
-    def feed(self, data: bytes) -> list[list[bytes]]:
-        """Return all requests that ``data`` completes, in order.
-
-        Raises:
-            ProtocolError: The input is invalid. Its ``requests`` are the complete requests before the error.
-        """
-        self.add(data)
-        requests: list[list[bytes]] = []
-        try:
-            while (request := self.take()) is not None:
-                requests.append(request)
-        except ProtocolError as error:
-            error.requests = requests
-            raise
-        return requests
 
     def _line(self, at: int, what: str) -> int:
         """Return the end of the line that starts at ``at``, or -1 if it is incomplete."""

@@ -44,11 +44,7 @@ _SHORT_BULK_HEADERS: Final = [b"$%d\r\n" % length for length in range(_SHORT)]
 
 
 class ProtocolError(RemoteProtocolError):
-    """The peer sent invalid RESP or exceeded a limit. ``requests`` holds the complete requests before the error."""
-
-    def __init__(self, message: str, requests: "list[list[bytes]] | None" = None) -> None:
-        super().__init__(message)
-        self.requests = requests or []
+    """The peer sent invalid RESP or exceeded a limit."""
 
 
 class ReplyError(str):

@@ -188,13 +188,6 @@ class PrepRequestProcessor:
         if self._closing:
             self._closing = {session: at for session, at in self._closing.items() if at > zxid}
 
-    def reset(self) -> None:
-        """Drop all outstanding changes, because they will never be applied."""
-        self._changes.clear()
-        self._order.clear()
-        self._opening.clear()
-        self._closing.clear()
-
     @property
     def outstanding(self) -> int:
         """The number of outstanding changes."""

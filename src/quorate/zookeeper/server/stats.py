@@ -280,13 +280,6 @@ class ServerStats:
         }
         """The histograms of the number of watchers per event, by event type."""
 
-    def record(self, latency_ns: int, update: bool, count: int = 1) -> None:
-        """Record ``count`` requests from local clients, each with this latency."""
-        if update:
-            self.updatelatency.record(latency_ns, count)
-        else:
-            self.read_final_proc_time_ms.record(latency_ns, count)
-
     def reset(self) -> None:
         """Reset all statistics, including the proposal sizes, as srst does."""
         for name in COUNTERS:

@@ -5,7 +5,7 @@ from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import Configuration
-from quorate.consensus.zab.messages import REQUEST, Ping, Service, State, ZabEntry
+from quorate.consensus.zab.messages import REQUEST, Service, State, ZabEntry
 from quorate.consensus.zab.replica import (
     Adopt,
     Append,
@@ -114,8 +114,6 @@ def test_peer_messages_raise_local_protocol_error() -> None:
         core.send_to_leader(Service(REQUEST, b""))
     with pytest.raises(LocalProtocolError):
         core.send_to_learner(-1, Service(REQUEST, b""))
-    with pytest.raises(LocalProtocolError):
-        core.receive(-1, Ping(0))
 
 
 def test_a_single_voter_elects_itself_and_enters_a_new_epoch_in_order() -> None:

@@ -6,12 +6,17 @@ from quorate.sentinel.protocol.requests import BYTES_MAX, RequestParser
 from quorate.sentinel.protocol.resp import ProtocolError, command
 
 
+def feed(parser: RequestParser, data: bytes) -> list[list[bytes]]:
+    parser.add(data)
+    return list(iter(parser.take, None))
+
+
 def test_requests_are_parsed_in_any_fragmentation() -> None:
     stream = command("SENTINEL", "masters") + b"PING\r\n" + b"*0\r\n\r\n" + command("SET", b"\r\n", 5) + b'ping "a b"\n'
     expected = [[b"SENTINEL", b"masters"], [b"PING"], [b"SET", b"\r\n", b"5"], [b"ping", b"a b"]]
     for size in (1, 2, 5, len(stream)):
         requests = RequestParser()
-        assert [one for at in range(0, len(stream), size) for one in requests.feed(stream[at : at + size])] == expected
+        assert [one for at in range(0, len(stream), size) for one in feed(requests, stream[at : at + size])] == expected
         assert requests.buffered_bytes == 0
 
 
@@ -30,10 +35,12 @@ def test_requests_are_parsed_in_any_fragmentation() -> None:
     ],
 )
 def test_malformed_request_gets_the_redis_error(data: bytes, message: str) -> None:
+    requests = RequestParser()
+    requests.add(command("PING") + data)
+    assert requests.take() == [b"PING"]
     with pytest.raises(ProtocolError) as caught:
-        RequestParser().feed(command("PING") + data)
+        requests.take()
     assert str(caught.value) == message
-    assert caught.value.requests == [[b"PING"]]
 
 
 def test_unauthenticated_requests_have_lower_limits() -> None:
@@ -41,17 +48,17 @@ def test_unauthenticated_requests_have_lower_limits() -> None:
         requests = RequestParser()
         requests.trusted = False
         with pytest.raises(ProtocolError, match=f"unauthenticated {what} length"):
-            requests.feed(data)
+            feed(requests, data)
 
 
 def test_total_argument_size_is_bounded() -> None:
     requests = RequestParser()
-    requests.feed(b"*1000\r\n" + (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 20)
+    feed(requests, b"*1000\r\n" + (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 20)
     with pytest.raises(ProtocolError):
-        requests.feed((b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 10)
+        feed(requests, (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 10)
     assert requests.buffered_bytes < 2 * BYTES_MAX
 
 
 def test_inline_commands_support_quotes() -> None:
-    assert RequestParser().feed(b' a\tb  "\\x41\\n\\"\\q" x\n') == [[b"a", b"b", b'A\n"q', b"x"]]
-    assert RequestParser().feed(b"'a\\'b\\n' \xff\n\"\"\n") == [[b"a'b\\n", b"\xff"], [b""]]
+    assert feed(RequestParser(), b' a\tb  "\\x41\\n\\"\\q" x\n') == [[b"a", b"b", b'A\n"q', b"x"]]
+    assert feed(RequestParser(), b"'a\\'b\\n' \xff\n\"\"\n") == [[b"a'b\\n", b"\xff"], [b""]]

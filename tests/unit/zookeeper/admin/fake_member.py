@@ -47,8 +47,8 @@ class Member(MemberView):
         self._stats = ServerStats()
         self._stats.packets_received = 22
         self._stats.packets_sent = 21
-        self._stats.record(1 * MILLISECOND, update=False, count=8)
-        self._stats.record(11 * MILLISECOND, update=True)
+        self._stats.read_final_proc_time_ms.record(1 * MILLISECOND, count=8)
+        self._stats.updatelatency.record(11 * MILLISECOND)
         self._stats.proposal_size.record(91)
         self._stats.proposal_size.record(48)
         self._stats.ops[Op.CREATE2] = 3

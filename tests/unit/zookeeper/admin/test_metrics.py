@@ -70,7 +70,7 @@ def test_only_empty_quantiles_are_nan() -> None:
 def test_latencies_are_in_fractions_of_a_millisecond() -> None:
     member = Member()
     member.stats.reset()
-    member.stats.record(50_000, update=False, count=2)
+    member.stats.read_final_proc_time_ms.record(50_000, count=2)
     samples = scrape(member)
     assert math.isclose(plain(samples)["readlatency_sum"], 0.1)
     assert math.isclose(samples["readlatency", (("quantile", "0.5"),)], 0.05)

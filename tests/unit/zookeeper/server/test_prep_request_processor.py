@@ -727,17 +727,6 @@ def test_outstanding_changes_are_forgotten_as_they_are_applied() -> None:
     assert leader.preparer.outstanding == 0
 
 
-def test_reset_discards_outstanding_changes() -> None:
-    leader = Leader()
-    leader.propose(Op.CREATE, create("/a"))
-    leader.propose(Op.CLOSE_SESSION, b"")
-    leader.preparer.reset()
-    leader.proposed.clear()
-    assert leader.preparer.outstanding == 0
-    assert leader.code(Op.SET_DATA, set_data("/a")) == Code.NO_NODE
-    assert leader.code(Op.CREATE, create("/e", flags=1)) == 0
-
-
 def test_no_digests() -> None:
     leader = Leader(digest_enabled=False)
     assert leader.propose(Op.CREATE, create("/a")).digest is None

@@ -95,8 +95,8 @@ def test_sizes_are_minus_one_before_first_sample() -> None:
 def test_latency_is_that_of_reads_and_updates_together() -> None:
     stats = ServerStats()
     assert (stats.min_latency_ms(), stats.avg_latency_ms(), stats.max_latency_ms()) == (0, 0.0, 0)
-    stats.record(2 * MILLISECOND, update=False, count=3)
-    stats.record(9 * MILLISECOND + 999_999, update=True)
+    stats.read_final_proc_time_ms.record(2 * MILLISECOND, count=3)
+    stats.updatelatency.record(9 * MILLISECOND + 999_999)
     assert (stats.min_latency_ms(), stats.avg_latency_ms(), stats.max_latency_ms()) == (2, 4.0, 9)
     assert (stats.readlatency.count, stats.updatelatency.count) == (3, 1)
 
