@@ -3,7 +3,8 @@
 buildah isolates with chroot and stores with vfs, which need nothing of the kernel but namespaces. Each server runs in a
 network namespace, so that it can use its standard ports.
 
-CI builds only the default image. ``tests/compat/node/test_compose.py`` runs the other images' instructions.
+CI builds no image. There, ``tests/compat/node/test_compose.py`` runs the instructions of the Kafka and ZooKeeper
+images, and ``test_requirements.py`` checks the files of the build stage.
 """
 
 import json
@@ -28,6 +29,7 @@ BASE = ROOT / ".deps/base-image"
 TIMEOUT_S = 180.0
 
 pytestmark = [
+    pytest.mark.soak,
     pytest.mark.skipif(
         os.geteuid() != 0 or not (BASE / "stamp").exists() or not shutil.which("buildah"),
         reason="buildah or the base image is missing (they need root on Debian)",
@@ -134,7 +136,6 @@ def network() -> Iterator[Network]:
         yield network
 
 
-@pytest.mark.soak
 def test_the_kafka_image_serves_and_has_the_originals_commands(
     buildah: Buildah, network: Network, tmp_path: Path
 ) -> None:
@@ -165,7 +166,6 @@ def test_the_kafka_image_serves_and_has_the_originals_commands(
     kafka.shell(f"for name in {' '.join(TOOLS)}; do command -v $name || command -v $name.sh; done; ! command -v gcc")
 
 
-@pytest.mark.soak
 def test_the_zookeeper_image_serves_and_has_the_originals_commands(
     buildah: Buildah, network: Network, tmp_path: Path
 ) -> None:

@@ -1,6 +1,7 @@
 """The requirements of setup.py on each platform, and their pins."""
 
 import platform
+import re
 import runpy
 import sys
 from types import SimpleNamespace
@@ -8,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from packaging.requirements import Requirement
 from tests.support.processes import ROOT
+from tests.support.project import FILES
 
 
 def requirements(monkeypatch: pytest.MonkeyPatch, libc: str = "glibc") -> list[Requirement]:
@@ -55,6 +57,15 @@ def test_every_requirement_has_a_runtime_pin(monkeypatch: pytest.MonkeyPatch) ->
     pins = dict(line.split("==") for line in (ROOT / "requirements/runtime.txt").read_text().replace("_", "-").split())
     for requirement in requirements(monkeypatch, "musl"):
         assert pins[requirement.name.replace("_", "-")] in requirement.specifier
+
+
+def test_the_containerfile_copies_all_that_the_build_needs() -> None:
+    """``test_builds`` builds the package from ``src`` and ``FILES`` alone."""
+    text = (ROOT / "Containerfile").read_text()
+    copies = [line.split()[1:-1] for line in text.splitlines() if line.startswith("COPY ") and "--from" not in line]
+    copied = {source for sources in copies for source in sources}
+    assert copied >= {"src", *FILES, *re.findall(r" -r (\S+)", text)}
+    assert [source for source in copied if not (ROOT / source).exists()] == []
 
 
 def test_the_build_context_has_all_that_the_containerfile_copies() -> None:
