@@ -205,7 +205,7 @@ C_FLAGS = [
     "-w",
 ]
 # Level 2 takes gcc nearly twice as long. Only the record loops spend most of their time in their own machine code.
-OPTIMIZATION = dict.fromkeys(GROUPS, "1") | {"records": "2"}
+OPTIMIZATION = dict.fromkeys(GROUPS, os.environ.get("MYPYC_OPT_LEVEL", "1")) | {"records": "2"}
 
 
 class CompileError(Exception):
