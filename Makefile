@@ -3,7 +3,8 @@
 # make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --lang zh")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
-# make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
+# make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat,
+#                  test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make test-long   run every case that CI leaves out of its matrices; `make soak` runs a sample
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
@@ -40,8 +41,8 @@ CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
-TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record \
-	test-long
+TIERS := test-unit test test-slow test-simulation test-compiled test-compat test-faults test-mutation test-databases \
+	test-originals record test-long
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 TRANSACTION_MATRICES := tests/compat/transactions \
 	$(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
@@ -77,12 +78,12 @@ test-slow mutants: deps-test
 test-compiled: deps-test deps-compile compile
 test-faults: deps-faults
 test-mutation: deps-mutation
-soak test-long: deps-compat deps-mutation
+soak test-long: deps-compat deps-mutation deps-images
 deps-compat: $(VENV)/compat.stamp
 deps-mutation: $(VENV)/mutation.stamp
 
-.PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation
-deps-test deps-compile deps-compat deps-faults deps-mutation: $(VENV)/test.stamp
+.PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation deps-images
+deps-test deps-compile deps-compat deps-faults deps-mutation deps-images: $(VENV)/test.stamp
 	@scripts/deps/install $(@:deps-%=%)
 
 test-unit:
@@ -92,7 +93,10 @@ test:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and not compat and not slow" $(TESTS))
 
 test-slow:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" $(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/unit)
+
+test-simulation:
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),-m "not soak and slow" tests/simulation)
 
 test-compiled:
 	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" \
@@ -107,7 +111,7 @@ test-faults:
 test-mutation:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
 
-test-all: test test-slow test-compiled test-compat test-faults test-mutation
+test-all: test test-slow test-simulation test-compiled test-compat test-faults test-mutation
 
 soak:
 	$(if $(ARGS),,$(MAKE) test-originals)

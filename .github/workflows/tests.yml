@@ -63,7 +63,7 @@ jobs:
           "$RUNNER_TEMP/installed/bin/python" tests/compat/packaging/smoke.py
       # Without CI, a test that needs root is skipped instead of failed.
       - if: runner.os == 'Linux'
-        run: env -u CI make test test-slow
+        run: env -u CI make test test-slow test-simulation
       - if: runner.os == 'macOS'
         run: env -u CI make test-unit ARGS="tests/unit tests/integration/testing"
 

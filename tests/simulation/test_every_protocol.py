@@ -1,4 +1,4 @@
-"""A fixed seed of every simulation. The ``test_seeds.py`` of each protocol has many more, in `make test-slow`."""
+"""A fixed seed of every simulation. The ``test_seeds.py`` of each protocol has more, in `make test-simulation`."""
 
 import pytest
 from tests.support.soaking import FIXED_SEED

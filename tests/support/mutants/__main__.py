@@ -35,7 +35,7 @@ SAFETY_CODE = """
 """
 TIERS = ("tests/integration", "tests/simulation", "tests/unit")
 SELECTION = ("-m", "not soak and not compat", "--ignore=tests/integration/harness")
-"""The tests of ``make test`` and ``make test-slow``. Those of the test tools expect the package in ``src``."""
+"""The tests of ``make test test-slow test-simulation``. Those of the test tools expect the package in ``src``."""
 
 
 def _arguments() -> argparse.Namespace:
