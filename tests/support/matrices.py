@@ -25,3 +25,10 @@ def sliced(**dimensions: Collection[object]) -> pytest.MarkDecorator:
         for cell in product(*(range(len(column)) for column in columns))
     ]
     return pytest.mark.parametrize(tuple(dimensions), cases)
+
+
+def few_or_many(name: str, few: object, many: object) -> pytest.MarkDecorator:
+    """Parametrize a test with one value for CI, and a more expensive one that is marked as ``soak``."""
+    return pytest.mark.parametrize(
+        name, [pytest.param(few, id="few"), pytest.param(many, id="many", marks=pytest.mark.soak)]
+    )

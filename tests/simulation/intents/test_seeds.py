@@ -1,14 +1,15 @@
 """Two-phase commit in the store, with full members and coordinators under faults. See ``support.simulation_seeds``."""
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.intents.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
-FIXED = (*range(1, 25), 35)
-"""The last seed covers rare events."""
+RARE = 35
+"""The seed that covers rare events."""
 
 PROBES = (
     "prepared",
@@ -26,16 +27,18 @@ PROBES = (
 """Events that the seeds must reach for the run to be meaningful."""
 
 
-def test_fixed_seeds_pass_and_reach_all_probes() -> None:
-    totals = passed("intents", FIXED)
-    assert totals.seeds == len(FIXED)
+@few_or_many("seeds", (*range(1, 9), RARE), (*range(1, 25), RARE))
+def test_fixed_seeds_pass_and_reach_all_probes(seeds: tuple[int, ...]) -> None:
+    totals = passed("intents", seeds)
+    assert totals.seeds == len(seeds)
     assert [name for name in PROBES if name not in totals.probes] == []
     assert any(name.startswith("dies after prepare") for name in totals.probes)
     assert any(name.startswith("dies before finish") for name in totals.probes)
-    assert totals.operations > 20 * len(FIXED)
+    assert totals.operations > 20 * len(seeds)
 
 
-def test_same_seed_gives_same_run() -> None:
-    for seed in (1, 2, 3):
+@few_or_many("seeds", (1,), (2, 3))
+def test_same_seed_gives_same_run(seeds: tuple[int, ...]) -> None:
+    for seed in seeds:
         traced = SIMULATION.run(seed, None, True)
         assert traced.digest == SIMULATION.run(seed).digest, "tracing changed the run"

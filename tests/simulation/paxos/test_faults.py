@@ -1,14 +1,13 @@
 """Seeded Paxos groups under faults: chosen entries never change, reads are fresh, and progress resumes afterwards."""
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.unit.consensus.paxos.group import Group
 
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.time_units import MILLISECOND, SECOND
 
 pytestmark = pytest.mark.slow
-
-SEEDS = 60
 
 
 def inject_fault(group: Group, stream: RandomStream) -> None:
@@ -105,6 +104,7 @@ def exercise(group: Group, faults: int) -> None:
     assert {member.applied for member in group.members.values()} == {len(group.chosen_log)}
 
 
+@few_or_many("seeds", 24, 60)
 @pytest.mark.parametrize(
     ("size", "accept_quorum", "lease", "drift_ppm"),
     [
@@ -118,10 +118,10 @@ def exercise(group: Group, faults: int) -> None:
     ],
 )
 def test_chosen_entries_are_stable_and_reads_are_fresh(
-    size: int, accept_quorum: int, lease: int, drift_ppm: int
+    size: int, accept_quorum: int, lease: int, drift_ppm: int, seeds: int
 ) -> None:
     completed_reads = chosen = ballots = 0
-    for seed in range(SEEDS):
+    for seed in range(seeds):
         group = Group(seed, size, accept_quorum=accept_quorum, lease=lease * MILLISECOND, drift_ppm=drift_ppm)
         try:
             exercise(group, 40)
@@ -130,6 +130,6 @@ def test_chosen_entries_are_stable_and_reads_are_fresh(
         completed_reads += group.completed_reads
         chosen += len(group.chosen_log)
         ballots += len(group.leaders)
-    assert completed_reads > SEEDS * 5
-    assert chosen > SEEDS * 50
-    assert ballots > SEEDS * 2
+    assert completed_reads > seeds * 5
+    assert chosen > seeds * 50
+    assert ballots > seeds * 2

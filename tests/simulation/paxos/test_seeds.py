@@ -5,13 +5,13 @@ import subprocess
 import sys
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.paxos.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
-FIXED = 60
 EAGER = 10
 IN_STEPS = 8
 
@@ -37,12 +37,13 @@ PROBES = (
 """The probes that a batch of seeds must hit to be meaningful."""
 
 
-def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
-    totals = passed("paxos", range(1, FIXED + 1))
-    assert totals.seeds == FIXED
+@few_or_many("seeds", 36, 60)
+def test_fixed_seeds_keep_invariants_and_hit_all_probes(seeds: int) -> None:
+    totals = passed("paxos", range(1, seeds + 1))
+    assert totals.seeds == seeds
     assert [name for name in PROBES if name not in totals.probes] == []
-    assert totals.operations > 50 * FIXED
-    assert totals.commits > 20 * FIXED
+    assert totals.operations > 50 * seeds
+    assert totals.commits > 20 * seeds
 
 
 def test_eager_groups_keep_invariants() -> None:
@@ -60,7 +61,7 @@ def test_catch_up_in_the_smallest_steps_keeps_invariants(monkeypatch: pytest.Mon
         assert not SIMULATION.run(seed).failure, f"seed {seed}"
 
 
-@pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [1, pytest.param(8, marks=pytest.mark.soak)])
 def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
         "from lab.simulation.paxos.run import SIMULATION\n"

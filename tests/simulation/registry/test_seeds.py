@@ -1,6 +1,7 @@
 """The registry under faults: TTLs, linearizable locks, keys and registrations, restores, and the Curator bridge."""
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.registry.run import SIMULATION
@@ -8,13 +9,12 @@ from quorate.common.time_units import SECOND
 
 pytestmark = pytest.mark.slow
 
-FIXED = 12
 
-
-def test_fixed_seeds_violate_no_invariant() -> None:
-    totals = passed("registry", range(1, FIXED + 1))
-    assert totals.seeds == FIXED
-    assert totals.operations > 10 * FIXED
+@few_or_many("seeds", 6, 12)
+def test_fixed_seeds_violate_no_invariant(seeds: int) -> None:
+    totals = passed("registry", range(1, seeds + 1))
+    assert totals.seeds == seeds
+    assert totals.operations > 10 * seeds
     assert {"expired in time under a new leader", "snapshot adopted", "znode imported"} <= set(totals.probes)
 
 

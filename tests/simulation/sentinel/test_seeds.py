@@ -1,14 +1,15 @@
 """Real sentinels that monitor simulated Redis servers under injected faults, with fixed seeds."""
 
+from collections.abc import Sequence
+
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.sentinel.run import SIMULATION
 from quorate.common.time_units import SECOND
 
 pytestmark = pytest.mark.slow
-
-FIXED = 12
 
 PROBES = (
     "+odown",
@@ -32,11 +33,12 @@ PROBES = (
 """The probes that the fixed seeds must hit to give meaningful coverage."""
 
 
-def test_fixed_seeds_pass_and_hit_every_probe() -> None:
-    totals = passed("sentinel", range(1, FIXED + 1))
-    assert totals.seeds == FIXED
+@few_or_many("seeds", (1, 2, 3, 4, 5, 11), range(1, 13))
+def test_fixed_seeds_pass_and_hit_every_probe(seeds: Sequence[int]) -> None:
+    totals = passed("sentinel", seeds)
+    assert totals.seeds == len(seeds)
     assert [name for name in PROBES if name not in totals.probes] == []
-    assert totals.operations > 100 * FIXED
+    assert totals.operations > 100 * len(seeds)
 
 
 @pytest.mark.parametrize("seed", [pytest.param(1, marks=pytest.mark.soak), 3])

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import pytest
 from tests.mutation.bugs import bugs
 from tests.mutation.bugs.txn import FAILOVERS, LOG_FAILOVERS
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.transactions.options import LOG_FAULTS
@@ -14,8 +15,8 @@ from quorate.transactions.participants.kafka.entries import Status
 
 pytestmark = pytest.mark.slow
 
-FIXED = (*range(1, 51), 65, 72, 73, 112)
-"""The last seeds cover rare events."""
+RARE = (65, 72, 73, 112)
+"""The seeds that cover rare events."""
 
 PROBES = (
     "prepared and committed",
@@ -63,8 +64,9 @@ KAFKA_PROBES = (
 )
 
 
-def test_fixed_seeds_are_atomic_and_reach_all_probes() -> None:
-    totals = passed("txn", FIXED, kafka=False)
+@few_or_many("seeds", range(1, 13), range(13, 51))
+def test_fixed_seeds_are_atomic_and_reach_all_probes(seeds: range) -> None:
+    totals = passed("txn", (*RARE, *seeds), kafka=False)
     interrupted = passed("txn", range(1, 21), 0.0, **INTERRUPTED)
     missing = [probe for probe in PROBES if probe not in totals.probes and probe not in interrupted.probes]
     assert not missing
@@ -112,17 +114,13 @@ def test_retry_of_a_forgotten_commit_is_not_reported_as_aborted() -> None:
     assert "got 'aborted', but the branches are" in bugs("txn")["forgotten-means-aborted"].run(3, options).failure
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(1, 5), pytest.param(range(5, 500), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", range(1, 5), range(5, 500))
 def test_mysql_in_place_of_mariadb(seeds: range) -> None:
     for seed in seeds:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
 
 
-@pytest.mark.parametrize(
-    "seeds", [(7, 9, 10, 72), pytest.param(range(25, 42), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", (7, 9, 10, 72), range(25, 42))
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
     """With seed 72, a Kafka entry outlives its decision, and must not count as an orphan."""
     orphaned = 0
@@ -133,9 +131,7 @@ def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
     assert orphaned
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(1, 9), pytest.param(range(9, 300), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", range(1, 5), range(5, 300))
 def test_decision_log_inside_a_database(seeds: range) -> None:
     """About half of the seeds have Kafka."""
     for seed in seeds:
@@ -143,9 +139,7 @@ def test_decision_log_inside_a_database(seeds: range) -> None:
         assert not SIMULATION.run(seed, options).failure, seed
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(1, 7), pytest.param(range(7, 60), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", range(1, 7), range(7, 60))
 def test_failovers_lose_no_branch_without_a_report(seeds: range) -> None:
     probes: set[str] = set()
     for seed in seeds:
@@ -157,9 +151,7 @@ def test_failovers_lose_no_branch_without_a_report(seeds: range) -> None:
     assert {"failover: prepared again", "failover: lost and reported"} <= probes
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(1, 7), pytest.param(range(7, 200), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", range(1, 7), range(7, 200))
 def test_errors_after_their_effect(seeds: range) -> None:
     """The seeds take turns with the places of the log, and with a single branch, which commits in one phase."""
     setups: list[dict[str, object]] = [{"log_in": log_in, "postgres": 1} for log_in in ("", "postgres", "mariadb")]
@@ -170,9 +162,7 @@ def test_errors_after_their_effect(seeds: range) -> None:
         assert not SIMULATION.run(seed, options | setups[seed % len(setups)]).failure, seed
 
 
-@pytest.mark.parametrize(
-    "seeds", [(3, 13, 50), pytest.param(range(1, 120), marks=pytest.mark.soak)], ids=["few", "many"]
-)
+@few_or_many("seeds", (3, 13, 50), range(1, 120))
 def test_failover_of_the_log_splits_no_transaction_without_a_report(seeds: range) -> None:
     """The only other participant is PostgreSQL, MariaDB or MySQL, or Kafka."""
     probes: set[str] = set()

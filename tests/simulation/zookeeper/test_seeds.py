@@ -5,13 +5,12 @@ import subprocess
 import sys
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
 from lab.simulation.zookeeper.run import SIMULATION
 
 pytestmark = pytest.mark.slow
-
-FIXED = 40
 
 PROBES = (
     "Append",
@@ -37,12 +36,13 @@ PROBES = (
 """The probes that a batch of seeds must hit to be meaningful."""
 
 
-def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
-    totals = passed("zab", range(1, FIXED + 1))
-    assert totals.seeds == FIXED
+@few_or_many("seeds", 20, 40)
+def test_fixed_seeds_keep_invariants_and_hit_all_probes(seeds: int) -> None:
+    totals = passed("zab", range(1, seeds + 1))
+    assert totals.seeds == seeds
     assert [name for name in PROBES if name not in totals.probes] == []
-    assert totals.operations > 20 * FIXED
-    assert totals.commits > 20 * FIXED
+    assert totals.operations > 20 * seeds
+    assert totals.commits > 20 * seeds
 
 
 def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
@@ -56,7 +56,7 @@ def test_members_that_compare_histories_and_lists_find_no_false_conflict() -> No
     assert passed("zab", range(1, 13), terms=True).commits
 
 
-@pytest.mark.parametrize("seeds", [3, pytest.param(12, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [1, pytest.param(12, marks=pytest.mark.soak)])
 def test_trace_is_independent_of_hash_seed(seeds: int) -> None:
     program = (
         "from lab.simulation.zookeeper.run import SIMULATION\n"
