@@ -163,6 +163,7 @@ def explore_reconfig(folder: Path, model: str, *replacements: tuple[str, str], i
     return tlc.run(folder / "Model.tla", folder / "Model.cfg", timeout=3600, short=bool(replacements))
 
 
+@pytest.mark.soak
 def test_reconfiguration_is_safe() -> None:
     """One voter grows to three, so the old and the new quorum can be disjoint. Two epochs run at the same time."""
     outcome = tlc.run(SPEC / "MCZabReconfig.tla", SPEC / "MCZabReconfig.cfg", short=True)
@@ -304,12 +305,11 @@ def explore_in_sync_set(
 
 
 ALL_TASKS = "join leave failover handover"
-LARGER_BOUNDS = ["3 1 1 1 2", "3 2 1 0 2", "3 2 1 1 1", "2 2 1 1 2", "2 1 2 1 3", "2 3 1 0 1", "3 1 2 0 3"]
+BOUNDS = ["3 1 1 0 2", "3 1 1 1 2", "3 2 1 0 2", "3 2 1 1 1", "2 2 1 1 2", "2 1 2 1 3", "2 3 1 0 1", "3 1 2 0 3"]
 
 
-@pytest.mark.parametrize(
-    "bounds", ["3 1 1 0 2", *(pytest.param(bounds, marks=pytest.mark.soak) for bounds in LARGER_BOUNDS)]
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("bounds", BOUNDS)
 def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
     outcome = explore_in_sync_set(tmp_path, ALL_TASKS, bounds)
     assert outcome.violated == ""

@@ -112,6 +112,7 @@ def test_the_default_build_is_optional(package: Path, source: str, compiler: str
     assert f"will run interpreted, which is slower, because {reason}" in compile_default(package, CC=compiler)[1]
 
 
+@pytest.mark.soak
 def test_the_default_build_keeps_what_a_running_full_one_has_finished(package: Path) -> None:
     """That is ``make up`` during ``make compile``, whose manifest is written last."""
     folder = package / builds.FOLDER
@@ -126,6 +127,7 @@ def test_the_default_build_keeps_what_a_running_full_one_has_finished(package: P
     assert not (folder / "records-old").exists()
 
 
+@pytest.mark.soak
 def test_an_edit_during_the_compilation_is_not_compiled_in(package: Path) -> None:
     """It would stay in the compiled code after it is undone."""
     (package / LOOPS).write_text("STEP = 1\n")

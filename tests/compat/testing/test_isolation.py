@@ -225,7 +225,23 @@ def pool() -> Iterator[ClusterPool]:
     pool.close()
 
 
-@pytest.mark.parametrize("name", LEFTOVERS)
+IN_SOAK = (
+    "kafka_feature",
+    "kafka_log_level",
+    "zookeeper_session_that_cannot_be_listed",
+    "zookeeper_root_data",
+    "zookeeper_znode_that_reset_keeps",
+    "consul_check_of_a_member",
+    "sentinel_setting_that_cannot_be_read",
+    "sentinel_period",
+    "sentinel_simulated_failure",
+)
+"""Few tests leave these behind. Each case costs the start of a cluster."""
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.soak if name in IN_SOAK else ()) for name in LEFTOVERS]
+)
 def test_cluster_with_leftovers_is_replaced(pool: ClusterPool, name: str) -> None:
     spec, leave = LEFTOVERS[name]
     first = pool.acquire(spec)

@@ -82,6 +82,7 @@ def test_three_apache_members_become_quorate_members_and_back(tmp_path: Path, ap
             assert metrics(member)["digest_mismatches_count"] == "0"
 
 
+@pytest.mark.soak
 def test_three_members_grow_to_five_and_shrink_back(tmp_path: Path) -> None:
     with closing(DynamicEnsemble(dict.fromkeys(range(1, 6), OURS), tmp_path)) as ensemble:
         modes = dict(zip(ensemble.members, (0o600, 0o640, 0o644, 0o664, 0o600), strict=True))

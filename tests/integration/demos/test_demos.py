@@ -67,17 +67,18 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
     assert (process.returncode, errors) == (128 + number, "")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name == "2pc" else pytest.mark.soak) for name in MECHANISMS]
-)
-def test_a_demo_shows_its_point(name: str) -> None:
-    """In CI, the next test runs every demo."""
-    output = passed(name)
+def check_steps(output: str) -> None:
     assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
     assert re.fullmatch("✗✓+", "".join(re.findall("[✗✓]", output)))
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", MECHANISMS)
+def test_a_demo_shows_its_point(name: str) -> None:
+    """In CI, the next test runs every demo, and the test with PostgreSQL checks the steps of one."""
+    check_steps(passed(name))
 
 
 @pytest.mark.slow
@@ -125,7 +126,9 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
         pytest.skip(reason)
     with Postgres(tmp_path / "postgres") as server, psycopg.connect(server.conninfo, autocommit=True) as connection:
         remains = "select gid from pg_prepared_xacts union select tablename from pg_tables where schemaname = 'public'"
-        assert "Rows in PostgreSQL: 2" in passed("2pc", "--postgres", server.conninfo)
+        output = passed("2pc", "--postgres", server.conninfo)
+        assert "Rows in PostgreSQL: 2" in output
+        check_steps(output)
         assert connection.execute(remains).fetchall() == []
         with demo("2pc", "--postgres", server.conninfo) as process:
             interrupt(process, "in doubt")

@@ -80,6 +80,7 @@ def assert_retried(policy: Retry) -> None:
     assert metrics.exhausted == 0
 
 
+@pytest.mark.slow
 def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:
     with psycopg.connect(postgres.conninfo, autocommit=True) as connection:
         connection.execute("insert into counters values ('psycopg', 0)")

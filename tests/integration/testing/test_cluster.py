@@ -93,6 +93,7 @@ def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -
     alone.close()
 
 
+@pytest.mark.slow
 def test_delay_applies_until_healed(cluster: Cluster, client: KazooClient) -> None:
     cluster.zookeeper.delay(200)
     began = time.monotonic()
@@ -132,6 +133,7 @@ def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:
         cluster.zookeeper.expire((0, b""))
 
 
+@pytest.mark.slow
 def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from tests.support import snippets
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.decisions import decide_only, drop_database_logs, stored_records
+from tests.support.matrices import sliced
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
@@ -74,8 +75,7 @@ def once_at(point: tuple[str, str], act: Callable[[], Any]) -> Callable[[str, st
     return watch
 
 
-@HOMES
-@pytest.mark.parametrize("acknowledge", ["applied", "decided"])
+@sliced(home=["orders", "stock"], acknowledge=["applied", "decided"])
 def test_only_the_other_database_prepares(bank: Bank, home: str, acknowledge: str) -> None:
     steps: list[str] = []
     with coordinator_in(bank, home, acknowledge=acknowledge, watch=lambda _, step: steps.append(step)) as coordinator:

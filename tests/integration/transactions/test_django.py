@@ -137,6 +137,7 @@ def enlist(tx: Any) -> None:
     tx.enlist(connections["stock"])
 
 
+@pytest.mark.slow
 def test_documentation_example(shop: tuple[Any, Any], bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []

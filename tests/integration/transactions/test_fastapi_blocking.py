@@ -65,6 +65,7 @@ def transfer(tx: Transaction) -> None:
     tx.enlist("stock").cursor().execute(DEPOSIT)
 
 
+@pytest.mark.slow
 def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
     """All requests need one row, and there are more of them than threads and connections together."""
     bank.my_run("create table capes (amount int) engine = InnoDB")

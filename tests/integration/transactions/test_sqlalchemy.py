@@ -534,8 +534,7 @@ def test_single_or_read_only_connection_needs_no_decision(shop: Shop) -> None:
     shop.bank.check(moved=7)
 
 
-@pytest.mark.parametrize("end", ["commit", "rollback"])
-@pytest.mark.parametrize("alone", [True, False])
+@sliced(end=["commit", "rollback"], alone=[True, False])
 def test_explicit_session_prepare_prepares_the_branches(shop: Shop, end: str, alone: bool) -> None:
     shop.bind()
     with shop.session(twophase=True) as session:

@@ -208,6 +208,7 @@ def test_an_instance_keeps_its_checks_when_another_api_takes_it_over(bench: Benc
     assert begin(bench).has_session(LEASE)
 
 
+@pytest.mark.slow
 def test_no_size_limit_blocks_a_change_of_status(bench: Bench) -> None:
     def fullest(make: Callable[[str], Instance]) -> Instance:
         return next(one for room in range(200) if not bench.commit(setting(one := make("x" * (RECORD_MAX - room)))))

@@ -361,7 +361,6 @@ IN_CI = {
     OURS: [
         ("first-commit", coordinator_dies),
         ("commit", coordinator_pauses_until_after_recovery),
-        ("commit", mysql_dies),
         ("republish", kafka_coordinator_dies),
     ],
     APACHE: [

@@ -568,6 +568,7 @@ def harness_of(kind: type[Folder]) -> type[FolderHarness]:
 
 
 @pytest.mark.parametrize(("kind", "rule"), DEFECTS, ids=lambda value: getattr(value, "__name__", value))
+@pytest.mark.slow
 def test_defect_is_detected(kind: type[Folder], rule: str) -> None:
     (found,) = [one for one in RULES if one.name == rule]
     with pytest.raises(BrokenRuleError) as raised:
