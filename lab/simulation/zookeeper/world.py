@@ -117,7 +117,7 @@ class MemberIncarnation:
             member_list=MemberListFile(data_disk, "") if world.options["terms"] else None,
             resolve=self._resolve,
         )
-        report.attach(member)
+        report.member = member
         if world.options["blind"] and member.peer is not None:
             member.peer.election = _BlindElection(world, member.peer, RandomStream(world.seed, f"blind {self._number}"))
         member.server = cast(Server, _Patchable(member.server))

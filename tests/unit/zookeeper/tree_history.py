@@ -94,7 +94,7 @@ def check(tree: DataTree) -> None:
             ephemerals.setdefault(node.owner, set()).add(path)
     assert {path: node.children for path, node in tree.nodes.items() if node.children is not None} == children
     assert tree.digest == digest % (1 << 64)
-    assert (tree.data_size, tree.approximate_data_size()) == (size, size)
+    assert tree.data_size == size
     assert tree.ephemerals == ephemerals
     assert tree.ephemeral_count == sum(map(len, ephemerals.values()))
     assert tree.containers == containers

@@ -24,7 +24,6 @@ from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
-from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.client_hosts import check_client_host
 from quorate.runtime.process.sd_notify import ELECTING
@@ -65,40 +64,25 @@ def run(config: MemberConfig) -> int:
 
 
 class MemberProcess:
-    """The resources of a ZooKeeper member. The constructor starts it.
+    """The resources of a ZooKeeper member. The constructor starts it."""
 
-    A process that embeds the member passes ``ports``, which it secures itself, and gets the role in ``report_role``.
-    It also checks the identity of its cluster itself.
-    ``open_disk`` opens the data directories if they do not consist of files.
-    """
-
-    def __init__(
-        self,
-        env: AsyncioEnvironment,
-        config: MemberConfig,
-        ports: Ports | None = None,
-        report_role: Callable[[str], None] | None = None,
-        open_disk: OpenDisk | None = None,
-    ) -> None:
+    def __init__(self, env: AsyncioEnvironment, config: MemberConfig) -> None:
         self._env = env
         self._config = config
         self._listeners: list[Listeners] = []
         self._tls: list[ContextBuilder] = []
         self._admin = env
-        report_role = report_role or env.report_role
-        embedded = ports is not None
-        if ports is None:
-            exposure.warn(open_ports(config))
-            _warn_of_passwords(config)
-            if not config.force_sync:
-                log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
-            ports = self._secure()
-            if env.request_rules is not None:
-                from quorate.cluster.faults.zookeeper import parse
+        exposure.warn(open_ports(config))
+        _warn_of_passwords(config)
+        if not config.force_sync:
+            log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
+        ports = self._secure()
+        if env.request_rules is not None:
+            from quorate.cluster.faults.zookeeper import parse
 
-                for client_address in filter(None, (config.client_address, config.secure_address)):
-                    env.request_rules.parsers[client_address.port] = "zookeeper", parse
-        self._disks = self._open_disks(open_disk)
+            for client_address in filter(None, (config.client_address, config.secure_address)):
+                env.request_rules.parsers[client_address.port] = "zookeeper", parse
+        self._disks = self._open_disks()
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(
             preallocate=config.preallocate,
@@ -119,14 +103,14 @@ class MemberProcess:
             store,
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._fail,
-            lambda: report_role(report.role.value if self.member.role.serving else ELECTING),
+            lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
-            None if embedded else HistoryGuard(env, TermFile(env, data_disk, settings.data_folder)),
-            member_list=None if embedded else MemberListFile(data_disk, settings.data_folder),
+            HistoryGuard(env, TermFile(env, data_disk, settings.data_folder)),
+            member_list=MemberListFile(data_disk, settings.data_folder),
             resolve=env.resolve,
         )
-        report.attach(self.member)
+        report.member = self.member
         env.advancing.append(self.member.age)
         env.advanced.append(self._advanced)
         self._purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
@@ -201,19 +185,19 @@ class MemberProcess:
         stats.unsuccessful_handshake += 1
         stats.auth_failed_count += 1
 
-    def _open_disks(self, open_disk: OpenDisk | None) -> list[FileDisk | MemoryDisk]:
+    def _open_disks(self) -> list[FileDisk]:
         """Open the disks of dataDir and dataLogDir.
 
         They are separate even for the same directory, so that snapshots do not delay the log.
         """
-        config, loop_ = self._config, self._env.loop
-        slow = config.fsync_warning_threshold
-        open_disk = open_disk or partial(FileDisk, loop=loop_, sync=config.force_sync, slow_sync_ms=slow)
-        disks: list[FileDisk | MemoryDisk] = []
+        config = self._config
+        disks: list[FileDisk] = []
         locked: set[str] = set()
         try:
             for folder in (config.data_dir, config.data_log_dir):
-                disk = open_disk(folder)
+                disk = FileDisk(
+                    folder, self._env.loop, sync=config.force_sync, slow_sync_ms=config.fsync_warning_threshold
+                )
                 disks.append(disk)
                 real_path = os.path.realpath(folder)
                 if real_path not in locked:
@@ -246,9 +230,6 @@ class MemberProcess:
     def stop(self, stopped: Callable[[], None]) -> None:
         for listener in self._listeners:
             listener.close()
-        # A process that embeds the member may start another one. This one's tree must not stay in memory.
-        self._env.advancing[:] = [age for age in self._env.advancing if age != self.member.age]
-        self._env.advanced[:] = [advanced for advanced in self._env.advanced if advanced != self._advanced]
         self._commands.stop()
         self._purger.stop()
         self._pauses.stop()

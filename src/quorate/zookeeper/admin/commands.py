@@ -6,12 +6,16 @@ field names are also Apache's. ``/metrics`` is served on the same port. ``privil
 
 from collections.abc import Callable, Sequence
 
+from quorate.common.address import join_host_port
 from quorate.common.metrics import CONTENT_TYPE
+from quorate.consensus.zab.configuration import PeerType
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING, environment
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import exposition, monitor
 from quorate.zookeeper.server.stats import OPERATIONS, TIME_SCALE, BufferStats, ServerStats
-from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
+from quorate.zookeeper.server.status import VERSION, ConnectionInfo, Role
+from quorate.zookeeper.tree.digest import DIGEST_VERSION
 
 COMMAND_URL = "/commands"
 PRIVILEGED_METHODS = {"restore": "POST", "shed_connections": "POST", "snapshot": "GET"}
@@ -27,7 +31,7 @@ def _nothing(name: str) -> None:
     return None
 
 
-def run(view: MemberView, name: str, arguments: Arguments = _nothing) -> Fields:
+def run(view: MemberStatus, name: str, arguments: Arguments = _nothing) -> Fields:
     """Run the command with this name or alias. Return its fields, including ``command`` and ``error``."""
     primary = _ALIASES.get(name, name)
     command = COMMANDS.get(primary)
@@ -44,7 +48,7 @@ def run(view: MemberView, name: str, arguments: Arguments = _nothing) -> Fields:
 class AdminCommands:
     """The router of the admin port: the index at ``command_url``, the commands below it, and /metrics."""
 
-    def __init__(self, view: MemberView, command_url: str = COMMAND_URL) -> None:
+    def __init__(self, view: MemberStatus, command_url: str = COMMAND_URL) -> None:
         self._view = view
         self._url = command_url.rstrip("/")
 
@@ -80,7 +84,7 @@ class AdminCommands:
 # ---- the server
 
 
-def _configuration(view: MemberView, arguments: Arguments) -> Fields:
+def _configuration(view: MemberStatus, arguments: Arguments) -> Fields:
     config = view.config
     return {
         "client_port": config.client_port,
@@ -95,23 +99,23 @@ def _configuration(view: MemberView, arguments: Arguments) -> Fields:
     }
 
 
-def _initial_configuration(view: MemberView, arguments: Arguments) -> Fields:
+def _initial_configuration(view: MemberStatus, arguments: Arguments) -> Fields:
     return {"initial_configuration": view.config.initial}
 
 
-def _environment(view: MemberView, arguments: Arguments) -> Fields:
+def _environment(view: MemberStatus, arguments: Arguments) -> Fields:
     return dict(environment(view))
 
 
-def _system_properties(view: MemberView, arguments: Arguments) -> Fields:
+def _system_properties(view: MemberStatus, arguments: Arguments) -> Fields:
     return dict(sorted(view.system_properties().items()))
 
 
-def _dirs(view: MemberView, arguments: Arguments) -> Fields:
+def _dirs(view: MemberStatus, arguments: Arguments) -> Fields:
     return {"datadir_size": view.data_dir_size(), "logdir_size": view.log_dir_size()}
 
 
-def _server_stats(view: MemberView, arguments: Arguments) -> Fields:
+def _server_stats(view: MemberStatus, arguments: Arguments) -> Fields:
     stats = view.stats
     fields: Fields = {
         "version": VERSION,
@@ -125,7 +129,7 @@ def _server_stats(view: MemberView, arguments: Arguments) -> Fields:
     return fields
 
 
-def _stats(view: MemberView, stats: ServerStats) -> Fields:
+def _stats(view: MemberStatus, stats: ServerStats) -> Fields:
     return {
         "packets_sent": stats.packets_sent,
         "packets_received": stats.packets_received,
@@ -156,33 +160,33 @@ def _sizes(sizes: BufferStats) -> Fields:
     }
 
 
-def _stats_with_connections(view: MemberView, arguments: Arguments) -> Fields:
+def _stats_with_connections(view: MemberStatus, arguments: Arguments) -> Fields:
     fields = _server_stats(view, arguments)
     return fields | _connection_lists(view, brief=True)
 
 
-def _stat_reset(view: MemberView, arguments: Arguments) -> Fields:
+def _stat_reset(view: MemberStatus, arguments: Arguments) -> Fields:
     view.stats.reset()
     return {}
 
 
-def _monitor(view: MemberView, arguments: Arguments) -> Fields:
+def _monitor(view: MemberStatus, arguments: Arguments) -> Fields:
     return dict(monitor(view))
 
 
-def _ruok(view: MemberView, arguments: Arguments) -> Fields:
+def _ruok(view: MemberStatus, arguments: Arguments) -> Fields:
     return {}
 
 
-def _is_read_only(view: MemberView, arguments: Arguments) -> Fields:
+def _is_read_only(view: MemberStatus, arguments: Arguments) -> Fields:
     return {"read_only": view.role == Role.READ_ONLY}
 
 
-def _get_trace_mask(view: MemberView, arguments: Arguments) -> Fields:
+def _get_trace_mask(view: MemberStatus, arguments: Arguments) -> Fields:
     return {"tracemask": view.trace_mask}
 
 
-def _set_trace_mask(view: MemberView, arguments: Arguments) -> Fields:
+def _set_trace_mask(view: MemberStatus, arguments: Arguments) -> Fields:
     text = arguments("traceMask")
     if text is None:
         return {"error": "setTraceMask requires long traceMask argument"}
@@ -199,15 +203,15 @@ def _set_trace_mask(view: MemberView, arguments: Arguments) -> Fields:
 # ---- the tree
 
 
-def _hash(view: MemberView, arguments: Arguments) -> Fields:
+def _hash(view: MemberStatus, arguments: Arguments) -> Fields:
     digests = [
-        {"zxid": zxid, "digest": digest - (1 << 64) if digest >> 63 > 0 else digest, "digest_version": version}
-        for zxid, version, digest in view.digests()
+        {"zxid": zxid, "digest": digest - (1 << 64) if digest >> 63 > 0 else digest, "digest_version": DIGEST_VERSION}
+        for zxid, digest in view.digests()
     ]
     return {"digests": digests}
 
 
-def _last_snapshot(view: MemberView, arguments: Arguments) -> Fields:
+def _last_snapshot(view: MemberStatus, arguments: Arguments) -> Fields:
     found = view.last_snapshot()
     if found is None:
         return {"zxid": "f" * 16, "timestamp": -1}
@@ -215,29 +219,25 @@ def _last_snapshot(view: MemberView, arguments: Arguments) -> Fields:
     return {"zxid": f"{zxid:x}", "timestamp": seconds}
 
 
-def _watches(view: MemberView, arguments: Arguments) -> Fields:
+def _watches(view: MemberStatus, arguments: Arguments) -> Fields:
     watches = view.watches_by_session()
     return {"session_id_to_watched_paths": {str(session): sorted(watches[session]) for session in sorted(watches)}}
 
 
-def _watches_by_path(view: MemberView, arguments: Arguments) -> Fields:
+def _watches_by_path(view: MemberStatus, arguments: Arguments) -> Fields:
     watches = view.watches_by_path()
     return {"path_to_session_ids": {path: sorted(watches[path]) for path in sorted(watches)}}
 
 
-def _watch_summary(view: MemberView, arguments: Arguments) -> Fields:
-    summary = view.watch_summary()
-    return {
-        "num_connections": summary.connections,
-        "num_paths": summary.paths,
-        "num_total_watches": summary.watches,
-    }
+def _watch_summary(view: MemberStatus, arguments: Arguments) -> Fields:
+    connections, paths, watches = view.watch_summary()
+    return {"num_connections": connections, "num_paths": paths, "num_total_watches": watches}
 
 
 # ---- sessions and connections
 
 
-def _dump(view: MemberView, arguments: Arguments) -> Fields:
+def _dump(view: MemberStatus, arguments: Arguments) -> Fields:
     expiries: dict[int, list[int]] = {}
     for tracked in (view.local_session_expiries(), view.session_expiries()):
         for when, sessions in (tracked or {}).items():
@@ -249,11 +249,11 @@ def _dump(view: MemberView, arguments: Arguments) -> Fields:
     }
 
 
-def _connections(view: MemberView, arguments: Arguments) -> Fields:
+def _connections(view: MemberStatus, arguments: Arguments) -> Fields:
     return _connection_lists(view, brief=False)
 
 
-def _connection_lists(view: MemberView, brief: bool) -> Fields:
+def _connection_lists(view: MemberStatus, brief: bool) -> Fields:
     infos = view.connections()
     return {
         "connections": [_connection(info, brief) for info in infos if not info.secure],
@@ -264,7 +264,7 @@ def _connection_lists(view: MemberView, brief: bool) -> Fields:
 def _connection(info: ConnectionInfo, brief: bool) -> Fields:
     stats = info.stats
     fields: Fields = {
-        "remote_socket_address": _address(info.address),
+        "remote_socket_address": join_host_port(*info.address),
         "interest_ops": int(info.reading),
         "outstanding_requests": info.queued,
         "packets_received": stats.received,
@@ -288,7 +288,7 @@ def _connection(info: ConnectionInfo, brief: bool) -> Fields:
     return fields
 
 
-def _connection_stat_reset(view: MemberView, arguments: Arguments) -> Fields:
+def _connection_stat_reset(view: MemberStatus, arguments: Arguments) -> Fields:
     view.reset_connection_stats()
     return {}
 
@@ -296,7 +296,7 @@ def _connection_stat_reset(view: MemberView, arguments: Arguments) -> Fields:
 # ---- the ensemble
 
 
-def _leader(view: MemberView, arguments: Arguments) -> Fields:
+def _leader(view: MemberStatus, arguments: Arguments) -> Fields:
     found = view.leader()
     if found is None:
         return {"error": "server is not initialized"}
@@ -304,7 +304,7 @@ def _leader(view: MemberView, arguments: Arguments) -> Fields:
     return {"is_leader": view.role == Role.LEADER, "leader_id": sid, "leader_ip": host}
 
 
-def _observers(view: MemberView, arguments: Arguments) -> Fields:
+def _observers(view: MemberStatus, arguments: Arguments) -> Fields:
     if view.role != Role.LEADER:
         return {"synced_observers": 0, "observers": []}
     observers = [learner for learner in view.learners() if learner.observer]
@@ -312,7 +312,7 @@ def _observers(view: MemberView, arguments: Arguments) -> Fields:
         "synced_observers": sum(learner.synced for learner in observers),
         "observers": [
             {
-                "remote_socket_address": _address(learner.address),
+                "remote_socket_address": join_host_port(*learner.address),
                 "sid": learner.sid,
                 "established": learner.established,
                 "queued_packets": learner.queued_packets,
@@ -327,40 +327,40 @@ def _observers(view: MemberView, arguments: Arguments) -> Fields:
     }
 
 
-def _observer_connection_stat_reset(view: MemberView, arguments: Arguments) -> Fields:
+def _observer_connection_stat_reset(view: MemberStatus, arguments: Arguments) -> Fields:
     if view.role == Role.LEADER:
         view.reset_observer_stats()
     return {}
 
 
-def _voting_view(view: MemberView, arguments: Arguments) -> Fields:
+def _voting_view(view: MemberStatus, arguments: Arguments) -> Fields:
     return {
         "current_config": {
-            str(member.sid): {
-                "server_addresses": [_address(address) for address in member.quorum],
-                "election_addresses": [_address(address) for address in member.election],
-                "client_address": "" if member.client is None else _address(member.client),
+            str(member.id): {
+                "server_addresses": [join_host_port(*address) for address in member.quorum_addresses],
+                "election_addresses": [join_host_port(*address) for address in member.election_addresses],
+                "client_address": "" if member.client is None else join_host_port(*member.client),
                 "learner_type": "participant",
             }
             for member in view.ensemble()
-            if not member.observer
+            if member.peer_type is not PeerType.OBSERVER
         }
     }
 
 
-def _zabstate(view: MemberView, arguments: Arguments) -> Fields:
+def _zabstate(view: MemberStatus, arguments: Arguments) -> Fields:
     phase = view.phase
     own = view.myself()
     if phase is None or own is None:
         return {"voting": False, "zabstate": ""}
     zxid = view.last_zxid()
     return {
-        "myid": own.sid,
+        "myid": own.id,
         "is_leader": view.role == Role.LEADER,
-        "quorum_address": _addresses(own.quorum),
-        "election_address": _addresses(own.election),
-        "client_address": None if own.client is None else _address(own.client),
-        "voting": not own.observer and own in view.ensemble(),
+        "quorum_address": _addresses(own.quorum_addresses),
+        "election_address": _addresses(own.election_addresses),
+        "client_address": None if own.client is None else join_host_port(*own.client),
+        "voting": own.peer_type is not PeerType.OBSERVER and own in view.ensemble(),
         "last_zxid": f"0x{zxid:x}",
         "zab_epoch": zxid >> 32,
         "zab_counter": zxid & 0xFFFFFFFF,
@@ -373,17 +373,12 @@ def _addresses(addresses: Sequence[tuple[str, int]]) -> Fields:
     ports = list(dict.fromkeys([port for _, port in addresses]))
     return {
         "empty": False,
-        "all_addresses": [_address(address) for address in addresses],
-        "one": _address(addresses[0]),
+        "all_addresses": [join_host_port(*address) for address in addresses],
+        "one": join_host_port(*addresses[0]),
         "wildcard_addresses": [f"0.0.0.0:{port}" for port in ports],
         "all_ports": ports,
         "all_host_strings": list(dict.fromkeys([host for host, _ in addresses])),
     }
-
-
-def _address(address: tuple[str, int]) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _ms(nanoseconds: int) -> int:
@@ -392,7 +387,7 @@ def _ms(nanoseconds: int) -> int:
 
 _MUTATING_COMMANDS = ("connection_stat_reset", "observer_connection_stat_reset", "set_trace_mask", "stat_reset")
 
-COMMANDS: dict[str, Callable[[MemberView, Arguments], Fields]] = {
+COMMANDS: dict[str, Callable[[MemberStatus, Arguments], Fields]] = {
     "configuration": _configuration,
     "connection_stat_reset": _connection_stat_reset,
     "connections": _connections,

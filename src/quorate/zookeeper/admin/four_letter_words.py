@@ -5,12 +5,14 @@ in hash order are sorted here.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
-from datetime import date
+from datetime import UTC, datetime
 
 from quorate.common import internal_errors
+from quorate.common.address import join_host_port
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import monitor
 from quorate.zookeeper.server.stats import OPERATIONS, TIME_SCALE
-from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
+from quorate.zookeeper.server.status import VERSION, ConnectionInfo, Role
 
 _MASK_BYTES = 8
 """The size of stmk's argument. The other words have no argument, and any bytes after them are ignored."""
@@ -28,13 +30,9 @@ JAVA_PROPERTIES = (
 )
 """The properties that envi always lists. Like Apache, it prints <NA> for a property without a value."""
 
-_EPOCH_DAY = date(1970, 1, 1).toordinal()
-_DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
-_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-
 
 def execute(
-    word: bytes, view: MemberView, whitelist: Set[str], argument: bytes = b"", secure: bool = False
+    word: bytes, view: MemberStatus, whitelist: Set[str], argument: bytes = b"", secure: bool = False
 ) -> bytes | None:
     """Run a four-letter word. Return its output, or None if its argument is still incomplete.
 
@@ -61,7 +59,7 @@ def execute(
 # ---- the server
 
 
-def _conf(view: MemberView) -> str:
+def _conf(view: MemberStatus) -> str:
     config = view.config
     data_size, log_size = view.data_dir_size(), view.log_dir_size()
     lines = [
@@ -82,45 +80,45 @@ def _conf(view: MemberView) -> str:
     if own is None:
         return _text(lines)
     lines += [f"initLimit={config.init_limit}", f"syncLimit={config.sync_limit}", "electionAlg=3"]
-    for key, addresses in (("electionPort", own.election), ("quorumPort", own.quorum)):
+    for key, addresses in (("electionPort", own.election_addresses), ("quorumPort", own.quorum_addresses)):
         lines.append(f"{key}={'|'.join(dict.fromkeys([str(port) for _, port in addresses]))}")
     lines += [f"peerType={int(config.observer)}", "membership: "]
     # The membership has no final newline.
     return _text(lines) + view.membership()
 
 
-def _dirs(view: MemberView) -> str:
+def _dirs(view: MemberStatus) -> str:
     return f"datadir_size: {view.data_dir_size()}\nlogdir_size: {view.log_dir_size()}\n"
 
 
-def environment(view: MemberView) -> list[tuple[str, str]]:
+def environment(view: MemberStatus) -> list[tuple[str, str]]:
     """Return the entries of envi. The version comes first, where clients expect it."""
     own = list(view.environment())
     java = [(name, "<NA>") for name in JAVA_PROPERTIES]
     return [("zookeeper.version", VERSION), *own[:1], *java, *own[1:]]
 
 
-def _envi(view: MemberView) -> str:
+def _envi(view: MemberStatus) -> str:
     return _text(["Environment:", *(f"{name}={value}" for name, value in environment(view))])
 
 
-def _srvr(view: MemberView) -> str:
+def _srvr(view: MemberStatus) -> str:
     return _text([*_version_lines(view), *_server_lines(view)])
 
 
-def _stat(view: MemberView, secure: bool = False) -> str:
+def _stat(view: MemberStatus, secure: bool) -> str:
     clients = [_connection(info, brief=True) for info in view.connections() if info.secure == secure]
     return _text([*_version_lines(view), "Clients:", *clients, "", *_server_lines(view)])
 
 
-def _version_lines(view: MemberView) -> list[str]:
+def _version_lines(view: MemberStatus) -> list[str]:
     lines = [f"Zookeeper version: {VERSION}"]
     if view.role == Role.READ_ONLY:
         lines.append("READ-ONLY mode; serving only read-only clients")
     return lines
 
 
-def _server_lines(view: MemberView) -> list[str]:
+def _server_lines(view: MemberStatus) -> list[str]:
     stats = view.stats
     lines = [
         f"Latency min/avg/max: {stats.min_latency_ms()}/{stats.avg_latency_ms()}/{stats.max_latency_ms()}",
@@ -139,32 +137,32 @@ def _server_lines(view: MemberView) -> list[str]:
     return lines
 
 
-def _srst(view: MemberView) -> str:
+def _srst(view: MemberStatus) -> str:
     view.stats.reset()
     return "Server stats reset.\n"
 
 
-def _mntr(view: MemberView) -> str:
+def _mntr(view: MemberStatus) -> str:
     return _text([f"zk_{name}\t{value}" for name, value in monitor(view)])
 
 
-def _hash(view: MemberView) -> str:
-    return _text([f"{_unsigned(zxid):x}: {_signed(digest)}" for zxid, _, digest in view.digests()])
+def _hash(view: MemberStatus) -> str:
+    return _text([f"{_unsigned(zxid):x}: {_signed(digest)}" for zxid, digest in view.digests()])
 
 
-def _isro(view: MemberView) -> str:
+def _isro(view: MemberStatus) -> str:
     return "ro" if view.role == Role.READ_ONLY else "rw"
 
 
-def _ruok(view: MemberView) -> str:
+def _ruok(view: MemberStatus) -> str:
     return "imok"
 
 
-def _gtmk(view: MemberView) -> str:
+def _gtmk(view: MemberStatus) -> str:
     return str(view.trace_mask)
 
 
-def _set_trace_mask(view: MemberView, argument: bytes) -> bytes | None:
+def _set_trace_mask(view: MemberStatus, argument: bytes) -> bytes | None:
     if len(argument) < _MASK_BYTES:
         return None
     view.trace_mask = int.from_bytes(argument[:_MASK_BYTES], "big", signed=True)
@@ -174,14 +172,14 @@ def _set_trace_mask(view: MemberView, argument: bytes) -> bytes | None:
 # ---- connections and sessions
 
 
-def _cons(view: MemberView, secure: bool = False) -> str:
+def _cons(view: MemberStatus, secure: bool) -> str:
     return _text([*(_connection(info, brief=False) for info in view.connections() if info.secure == secure), ""])
 
 
 def _connection(info: ConnectionInfo, brief: bool) -> str:
     stats = info.stats
     text = (
-        f" /{_address(info.address)}[{int(info.reading)}]"
+        f" /{join_host_port(*info.address)}[{int(info.reading)}]"
         f"(queued={info.queued},recved={stats.received},sent={stats.sent}"
     )
     if not brief and info.session:
@@ -196,12 +194,12 @@ def _connection(info: ConnectionInfo, brief: bool) -> str:
     return text + ")"
 
 
-def _crst(view: MemberView) -> str:
+def _crst(view: MemberStatus) -> str:
     view.reset_connection_stats()
     return "Connection stats reset.\n"
 
 
-def _dump(view: MemberView) -> str:
+def _dump(view: MemberStatus) -> str:
     lines = ["SessionTracker dump:"]
     local, expiries = view.local_session_expiries(), view.session_expiries()
     if local is not None:
@@ -219,19 +217,19 @@ def _dump(view: MemberView) -> str:
         lines += [f"\t{path}" for path in sorted(ephemerals[session])]
     by_time: dict[int, list[str]] = {}
     for info in view.connections():
-        line = f"ip: /{_address(info.address)} sessionId: {_hex(info.session)}"
+        line = f"ip: /{join_host_port(*info.address)} sessionId: {_hex(info.session)}"
         by_time.setdefault(info.expires, []).append(line)
     lines.append("Connections dump:")
     lines += _expiry_sets(view, "Connections", sorted(by_time.items()))
     return _text(lines)
 
 
-def _session_sets(view: MemberView, kind: str, expiries: Mapping[int, Collection[int]]) -> list[str]:
+def _session_sets(view: MemberStatus, kind: str, expiries: Mapping[int, Collection[int]]) -> list[str]:
     sets = [(when, [_hex(session) for session in sorted(expiries[when])]) for when in sorted(expiries)]
     return _expiry_sets(view, kind, sets)
 
 
-def _expiry_sets(view: MemberView, kind: str, sets: Iterable[tuple[int, list[str]]]) -> list[str]:
+def _expiry_sets(view: MemberStatus, kind: str, sets: Iterable[tuple[int, list[str]]]) -> list[str]:
     sets = list(sets)
     lines = [f"{kind} Sets ({len(sets)})/({sum(len(members) for _, members in sets)}):"]
     offset = view.wall_ms() - view.elapsed_ms()
@@ -244,12 +242,12 @@ def _expiry_sets(view: MemberView, kind: str, sets: Iterable[tuple[int, list[str
 # ---- watches
 
 
-def _wchs(view: MemberView) -> str:
+def _wchs(view: MemberStatus) -> str:
     connections, paths, watches = view.watch_summary()
     return f"{connections} connections watching {paths} paths\nTotal watches:{watches}\n"
 
 
-def _wchc(view: MemberView) -> str:
+def _wchc(view: MemberStatus) -> str:
     watches = view.watches_by_session()
     lines: list[str] = []
     for session in sorted(watches):
@@ -258,7 +256,7 @@ def _wchc(view: MemberView) -> str:
     return _text([*lines, ""])
 
 
-def _wchp(view: MemberView) -> str:
+def _wchp(view: MemberStatus) -> str:
     watches = view.watches_by_path()
     lines: list[str] = []
     for path in sorted(watches):
@@ -292,23 +290,13 @@ def _ms(nanoseconds: int) -> int:
     return int(nanoseconds * TIME_SCALE)
 
 
-def _address(address: tuple[str, int]) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def java_date(wall_ms: int) -> str:
     """Format a time as java.util.Date does in UTC: ``Mon Nov 23 10:42:04 UTC 2026``."""
-    days, seconds = divmod(wall_ms // 1000, 86400)
-    day = date.fromordinal(_EPOCH_DAY + days)
-    hours, rest = divmod(seconds, 3600)
-    clock = f"{hours:02}:{rest // 60:02}:{rest % 60:02}"
-    return f"{_DAYS[day.weekday()]} {_MONTHS[day.month - 1]} {day.day:02} {clock} UTC {day.year}"
+    return f"{datetime.fromtimestamp(wall_ms // 1000, UTC):%a %b %d %H:%M:%S UTC %Y}"
 
 
-_HANDLERS: dict[bytes, Callable[[MemberView], str]] = {
+_HANDLERS: dict[bytes, Callable[[MemberStatus], str]] = {
     b"conf": _conf,
-    b"cons": _cons,
     b"crst": _crst,
     b"dirs": _dirs,
     b"dump": _dump,
@@ -320,18 +308,16 @@ _HANDLERS: dict[bytes, Callable[[MemberView], str]] = {
     b"ruok": _ruok,
     b"srst": _srst,
     b"srvr": _srvr,
-    b"stat": _stat,
-    b"stmk": _gtmk,
     b"wchc": _wchc,
     b"wchp": _wchp,
     b"wchs": _wchs,
 }
-"""The function that produces the output of each word on a serving member."""
+"""The function that produces the output of each word on a serving member, unless it needs more than the view."""
 
-_CONNECTION_LIST_HANDLERS: dict[bytes, Callable[[MemberView, bool], str]] = {b"cons": _cons, b"stat": _stat}
+_CONNECTION_LIST_HANDLERS: dict[bytes, Callable[[MemberStatus, bool], str]] = {b"cons": _cons, b"stat": _stat}
 """The words that list connections."""
 
-_WHEN_NOT_SERVING: dict[bytes, Callable[[MemberView], str]] = {
+_WHEN_NOT_SERVING: dict[bytes, Callable[[MemberStatus], str]] = {
     b"envi": _envi,
     b"gtmk": _gtmk,
     b"isro": lambda view: "null",

@@ -1,10 +1,14 @@
-"""The :class:`quorate.zookeeper.server.status.MemberView` of a running :class:`ZooKeeperMember`."""
+"""A member's state, as the four-letter words, the admin server and the metrics read it.
+
+Values are computed on demand, so a method may take time proportional to the size of its result. While a member is not
+``serving``, callers may use only the first group of methods. The units are those of ``server.status``.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from quorate.common.process_usage import ProcessUsage
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import PeerType, ServerSpec
+from quorate.consensus.zab.configuration import ServerSpec
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
@@ -13,16 +17,7 @@ from quorate.zookeeper.server import status
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.session_tracker import SessionTracker
 from quorate.zookeeper.server.stats import ServerStats
-from quorate.zookeeper.server.status import (
-    ConnectionInfo,
-    EnsembleMember,
-    LearnerInfo,
-    Phase,
-    Role,
-    WatchSummary,
-    ZxidDigest,
-)
-from quorate.zookeeper.tree.digest import DIGEST_VERSION
+from quorate.zookeeper.server.status import ConnectionInfo, LearnerInfo, Phase, Role
 
 
 def _expiries(tracker: SessionTracker) -> dict[int, list[int]]:
@@ -30,7 +25,10 @@ def _expiries(tracker: SessionTracker) -> dict[int, list[int]]:
 
 
 class MemberStatus:
-    """The implementation of MemberView, which documents the methods."""
+    """A view of one member. It is read-only, except for the resets and the trace mask."""
+
+    member: ZooKeeperMember
+    """The member to report on. It must be set before any method is called."""
 
     def __init__(
         self,
@@ -42,27 +40,19 @@ class MemberStatus:
     ) -> None:
         """Create the view. ``initial`` is the text of zoo.cfg, and ``properties`` has its keys as Java properties."""
         self.trace_mask = 306
-        self._member: ZooKeeperMember | None = None
+        """The value for gtmk and stmk, initially that of Apache. It has no effect."""
         self._file = config
         self._initial = initial
         self._properties = properties
         self._usage = usage
         self._host_environment = host_environment
 
-    def attach(self, member: ZooKeeperMember) -> None:
-        """Set the member to report on. Call it before any other method."""
-        self._member = member
-
-    @property
-    def member(self) -> ZooKeeperMember:
-        assert self._member is not None
-        return self._member
-
     # ---- available while not serving
 
     @property
     def serving(self) -> bool:
-        return self._member is not None and (self._member.server.serving or self._member.server.read_only)
+        """Whether clients are being served. It is False during an election, except in read-only mode."""
+        return self.member.server.serving or self.member.server.read_only
 
     @property
     def role(self) -> Role:
@@ -77,6 +67,7 @@ class MemberStatus:
 
     @property
     def phase(self) -> Phase | None:
+        """The phase in Zab, or None for a standalone server."""
         peer = self.member.peer
         if peer is None:
             return None
@@ -119,12 +110,15 @@ class MemberStatus:
         return self.member.env.wall_ms()
 
     def uptime_ms(self) -> int:
+        """Return the time since the member started."""
         return (self.member.env.now() - self.member.started) // MILLISECOND
 
     def environment(self) -> Sequence[tuple[str, str]]:
+        """Return the names and values for envi, without zookeeper.version."""
         return self._host_environment()
 
     def system_properties(self) -> Mapping[str, str]:
+        """Return the settings of the configuration file as Java properties: zookeeper.<key>."""
         return self._properties
 
     def process(self) -> ProcessUsage:
@@ -147,45 +141,57 @@ class MemberStatus:
         return self.member.server.tree.ephemeral_count
 
     def data_size(self) -> int:
-        return self.member.server.tree.approximate_data_size()
+        """Return the approximate bytes of all paths and data."""
+        return self.member.server.tree.data_size
 
     def ephemerals(self) -> Mapping[int, Collection[str]]:
+        """Return the ephemeral nodes of each session that has any."""
         return {
             session: sorted(paths) for session, paths in sorted(self.member.server.tree.ephemerals.items()) if paths
         }
 
-    def digests(self) -> Sequence[ZxidDigest]:
-        return [ZxidDigest(zxid, DIGEST_VERSION, digest) for zxid, digest in self.member.server.tree.digest_log]
+    def digests(self) -> Sequence[tuple[int, int]]:
+        """Return the digest log, oldest first: each zxid with the tree's digest after that transaction."""
+        return self.member.server.tree.digest_log
 
     def last_snapshot(self) -> tuple[int, int] | None:
+        """Return the last snapshot's zxid and its time in seconds since the epoch, or None."""
         return self.member.last_snapshot
 
     def data_dir_size(self) -> int:
+        """Return the bytes of all snapshots."""
         return self.member.store.data_size()
 
     def log_dir_size(self) -> int:
+        """Return the bytes of all transaction logs."""
         return self.member.store.log_size()
 
     # ---- watches
 
     def watch_count(self) -> int:
+        """Return the number of watches of all kinds."""
         return self.member.server.tree.watches.count()
 
-    def watch_summary(self) -> WatchSummary:
-        return WatchSummary(*self.member.server.tree.watches.summary())
+    def watch_summary(self) -> tuple[int, int, int]:
+        """Count the connections, paths and watches of data watches (getData, exists, persistent), as Apache does."""
+        return self.member.server.tree.watches.summary()
 
     def watches_by_session(self) -> Mapping[int, Collection[str]]:
+        """Return the paths with data watches, by session."""
         return self.member.server.tree.watches.by_session()
 
     def watches_by_path(self) -> Mapping[str, Collection[int]]:
+        """Return the sessions with data watches, by path."""
         return self.member.server.tree.watches.by_path()
 
     # ---- sessions and connections
 
     def sessions(self) -> Mapping[int, int]:
+        """Return the timeout of every global session in the ensemble, by id."""
         return self.member.server.tree.sessions
 
     def local_session_expiries(self) -> Mapping[int, Collection[int]] | None:
+        """Return this member's local sessions by their elapsed expiry time, or None if they are not enabled."""
         server = self.member.server
         return _expiries(server.local_sessions) if server.settings.local_sessions else None
 
@@ -193,6 +199,7 @@ class MemberStatus:
         return len(self.member.server.local_sessions)
 
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
+        """Return the global sessions by their elapsed expiry time, or None on a learner, which does not track it."""
         tracker = self.member.server.tracker
         return None if tracker is None else _expiries(tracker)
 
@@ -224,19 +231,20 @@ class MemberStatus:
 
     # ---- the ensemble
 
-    def ensemble(self) -> Sequence[EnsembleMember]:
-        if self.member.peer is None:
-            return []
-        return [_ensemble_member(server) for server in self.member.configuration.servers]
+    def ensemble(self) -> Sequence[ServerSpec]:
+        """Return the configured servers, sorted by sid. It is empty for a standalone server."""
+        return () if self.member.peer is None else self.member.configuration.servers
 
-    def myself(self) -> EnsembleMember | None:
-        member = self.member
-        return None if member.peer is None or member.myself is None else _ensemble_member(member.myself)
+    def myself(self) -> ServerSpec | None:
+        """Return this server, also while the configuration lacks it. It is None for a standalone server."""
+        return None if self.member.peer is None else self.member.myself
 
     def membership(self) -> str:
+        """Return the member list as servers exchange it: server.N lines and version=<hex>, without a final newline."""
         return self.member.configuration.text.decode()
 
     def leader(self) -> tuple[int, str] | None:
+        """Return the leader's sid and host, or None if there is no leader or the server is standalone."""
         member = self.member
         if member.peer is None or not member.server.serving:
             return None
@@ -247,6 +255,7 @@ class MemberStatus:
     # ---- leader only
 
     def learners(self) -> Sequence[LearnerInfo]:
+        """Return the connected learners, sorted by sid."""
         member = self.member
         leader = None if member.peer is None else member.peer.leader
         if leader is None:
@@ -283,13 +292,3 @@ class MemberStatus:
     def reset_observer_stats(self) -> None:
         for link in self.member.quorum_links.links.values():
             link.reset_counts()
-
-
-def _ensemble_member(server: ServerSpec) -> EnsembleMember:
-    return EnsembleMember(
-        sid=server.id,
-        quorum=server.quorum_addresses,
-        election=server.election_addresses,
-        client=server.client,
-        observer=server.peer_type is PeerType.OBSERVER,
-    )

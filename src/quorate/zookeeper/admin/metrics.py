@@ -9,10 +9,12 @@ with ``quorate_``, and process metrics have the standard Prometheus names.
 from collections.abc import Iterator
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels
+from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels, process_families
+from quorate.consensus.zab.configuration import PeerType
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.server.stats import QUANTILES, TIME_SCALE, Summary
-from quorate.zookeeper.server.status import VERSION, MemberView, Role
+from quorate.zookeeper.server.status import VERSION, Role
 
 PEER_STATES = {
     Role.LEADER: "leading",
@@ -28,7 +30,7 @@ _SCRAPED_QUANTILES = sorted({0.9, *QUANTILES})
 """The exported quantiles: those of Apache's Prometheus provider (0.5, 0.9, 0.99) and those of mntr."""
 
 
-def gauges(view: MemberView) -> list[tuple[str, Number]]:
+def gauges(view: MemberStatus) -> list[tuple[str, Number]]:
     """Return the current gauges under Apache's names. The member must be serving."""
     stats = view.stats
     process = view.process()
@@ -62,14 +64,14 @@ def gauges(view: MemberView) -> list[tuple[str, Number]]:
     ]
     ensemble = view.ensemble()
     if ensemble:
-        voters = {member.sid for member in ensemble if not member.observer}
+        voters = {member.id for member in ensemble if member.peer_type is not PeerType.OBSERVER}
         values.append(("quorum_size", len(voters)))
         if view.role == Role.LEADER:
             values += _leader_gauges(view, voters)
     return values
 
 
-def _leader_gauges(view: MemberView, voters: set[int]) -> list[tuple[str, Number]]:
+def _leader_gauges(view: MemberStatus, voters: set[int]) -> list[tuple[str, Number]]:
     learners = view.learners()
     synced = [learner for learner in learners if learner.synced]
     followers = [learner for learner in synced if not learner.observer]
@@ -88,7 +90,7 @@ def _leader_gauges(view: MemberView, voters: set[int]) -> list[tuple[str, Number
     ]
 
 
-def monitor(view: MemberView) -> list[tuple[str, Number | str]]:
+def monitor(view: MemberStatus) -> list[tuple[str, Number | str]]:
     """Return the lines of mntr in order, without the prefix. The member must be serving.
 
     No value is NaN, which would break parsers.
@@ -119,43 +121,22 @@ def _monitor_summary(summary: Summary) -> list[tuple[str, Number]]:
     return values
 
 
-class _MemberCollector:
-    """Creates the metric families of one scrape."""
-
-    def __init__(self, view: MemberView) -> None:
-        self._view = view
-
-    def collect(self) -> Iterator[Family]:
-        view = self._view
-        stats = view.stats
-        if view.serving:
-            for name, value in gauges(view):
-                yield _family(name, "gauge", value)
-            zxid = view.last_zxid()
-            yield _family("quorate_zab_epoch", "gauge", zxid >> 32)
-            yield _family("quorate_zab_counter", "gauge", zxid & 0xFFFFFFFF)
-        for name, value in stats.counters():
-            yield _family(name, "untyped", value)
-        for name, value in stats.op_counts():
-            yield _family(name, "untyped", value)
-        for summary in stats.summaries():
-            yield _summary_family(summary)
-        yield self._role()
-        yield internal_errors.metric()
-        yield from self._process()
-
-    def _role(self) -> Family:
-        samples = [({"role": role.value}, role == self._view.role) for role in Role]
-        return labelled("quorate_role", "1 for the role the member has, 0 for the others", "gauge", samples)
-
-    def _process(self) -> Iterator[Family]:
-        process = self._view.process()
-        yield _family("process_resident_memory_bytes", "gauge", process.resident_bytes)
-        yield _family("process_virtual_memory_bytes", "gauge", process.virtual_bytes)
-        yield _family("process_start_time_seconds", "gauge", process.started)
-        yield _family("process_open_fds", "gauge", process.open_files)
-        yield _family("process_max_fds", "gauge", process.max_files)
-        yield _family("process_cpu_seconds", "counter", process.cpu_seconds)
+def _families(view: MemberStatus) -> Iterator[Family]:
+    stats = view.stats
+    if view.serving:
+        for name, value in gauges(view):
+            yield _family(name, "gauge", value)
+        zxid = view.last_zxid()
+        yield _family("quorate_zab_epoch", "gauge", zxid >> 32)
+        yield _family("quorate_zab_counter", "gauge", zxid & 0xFFFFFFFF)
+    for name, value in stats.counters() + stats.op_counts():
+        yield _family(name, "untyped", value)
+    for summary in stats.summaries():
+        yield _summary_family(summary)
+    roles = [({"role": role.value}, role == view.role) for role in Role]
+    yield labelled("quorate_role", "1 for the role the member has, 0 for the others", "gauge", roles)
+    yield internal_errors.metric()
+    yield from process_families(view.process())
 
 
 def _family(name: str, kind: str, value: Number) -> Family:
@@ -173,15 +154,15 @@ def _summary_family(summary: Summary) -> Family:
     return Family(name, "summary", name, samples)
 
 
-def exposition(view: MemberView) -> bytes:
+def exposition(view: MemberStatus) -> bytes:
     """Return the metrics in Prometheus' text format. A member that is not serving omits the state gauges."""
-    return encode(_MemberCollector(view).collect())
+    return encode(_families(view))
 
 
 class MetricsEndpoint:
     """The router of a port that serves only /metrics (metricsProvider.httpPort)."""
 
-    def __init__(self, view: MemberView) -> None:
+    def __init__(self, view: MemberStatus) -> None:
         self._view = view
 
     def __call__(self, request: Request) -> Response:

@@ -6,18 +6,16 @@ Times are in milliseconds unless the name says ticks, and sizes are in bytes. Th
 
 from dataclasses import dataclass, field
 
-from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec
 from quorate.security.tls_settings import REQUIRED, TlsSettings
-from quorate.zookeeper.config.request_settings import CONTAINER_NEVER_USED, MULTI_READ_MAX_BYTES, MULTI_READ_MAX_OPS
-from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
+from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.persistence.compression import PLAIN
 
 _DEFAULT_ADMIN_ADDRESS = Address(WILDCARD, 8080)
 
 
 @dataclass(slots=True)
-class MemberConfig:
+class MemberConfig(RequestSettings):
     """The whole configuration of one member."""
 
     file: str
@@ -59,22 +57,14 @@ class MemberConfig:
     quorum_port_unification: bool = False
     """Whether the member ports accept connections both with and without TLS."""
     members_tls: TlsSettings | None = None
-    logins: Logins = NO_LOGINS
-    """The authentication settings for clients and members."""
-    x509_super_user: str | None = None
-    """The certificate subject that bypasses all ACLs."""
     client_port_listen_backlog: int = -1
     """The listen backlog; -1 means the operating system's default."""
     max_client_connections: int = 60
     """The limit per client address; 0 or less means no limit."""
     min_session_timeout: int = -1
     max_session_timeout: int = -1
-    local_sessions_enabled: bool = False
-    """Whether new sessions are local. As in Apache, a standalone server ignores this and the next two settings."""
-    local_sessions_upgrading_enabled: bool = False
     read_only_mode_enabled: bool = False
-    max_buffer: int = 0xFFFFF
-    """jute.maxbuffer: the maximum size of a request."""
+    """As in Apache, a standalone server ignores this and ``local_sessions``."""
     global_outstanding_limit: int = 1000
     leader_serves: bool = True
     four_letter_words: frozenset[str] = frozenset(("srvr",))
@@ -94,17 +84,8 @@ class MemberConfig:
     commit_log_count: int = 500
     force_sync: bool = True
     fsync_warning_threshold: int = 1000
-    digest_enabled: bool = True
 
-    extended_types_enabled: bool = False
-    enforce_quota: bool = False
-    skip_acl: bool = False
-    super_digest: str | None = None
-    """The digest identity (``super:hash``) that bypasses all ACLs."""
     container_check_interval: int = 60_000
-    container_never_used_ms: int = CONTAINER_NEVER_USED // MILLISECOND
-    multi_read_max_ops: int = MULTI_READ_MAX_OPS
-    multi_read_max_bytes: int = MULTI_READ_MAX_BYTES
 
     admin_enabled: bool = True
     admin_privileged: bool = False

@@ -437,12 +437,12 @@ class _Parser:
         config = self.config
         if config.read_only_mode_enabled:
             config.four_letter_words |= {"isro"}  # read-only clients send it
-        if config.standalone or config.local_sessions_enabled:
+        if config.standalone or config.local_sessions:
             return
         if config.read_only_mode_enabled:
             message = "read-only mode serves no client without localSessionsEnabled=true, as in Apache"
             self.warn(message, self.seen["readonlymode.enabled"])
-        if config.local_sessions_upgrading_enabled:
+        if config.upgrade_local_sessions:
             self.ignore("it applies only with localSessionsEnabled=true", self.seen["localSessionsUpgradingEnabled"])
 
     def finish_sessions(self) -> None:
@@ -789,8 +789,8 @@ _SUPPORTED: dict[str, _Setter] = {
     "maxClientCnxns": _field("max_client_connections", _number(-_INT_MAX)),
     "minSessionTimeout": _field("min_session_timeout", _Parser.session_bound),
     "maxSessionTimeout": _field("max_session_timeout", _Parser.session_bound),
-    "localSessionsEnabled": _field("local_sessions_enabled", _Parser.strict_boolean),
-    "localSessionsUpgradingEnabled": _field("local_sessions_upgrading_enabled", _Parser.strict_boolean),
+    "localSessionsEnabled": _field("local_sessions", _Parser.strict_boolean),
+    "localSessionsUpgradingEnabled": _field("upgrade_local_sessions", _Parser.strict_boolean),
     "readonlymode.enabled": _field("read_only_mode_enabled", _Parser.boolean),
     "jute.maxbuffer": _property("max_buffer", 1024),
     "globalOutstandingLimit": _property("global_outstanding_limit", 1),

@@ -5,7 +5,7 @@ removed, including invalid snapshots. A newer invalid snapshot is kept as eviden
 """
 
 import logging
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Sync
@@ -91,7 +91,7 @@ class Purger:
         try:
             logs, snapshots = unneeded(self._log_disk, self._data_disk, self._keep)
         except StorageError as error:
-            self._end_later(done, error)
+            self._env.call_soon(partial(done, error))
             return
         for path in snapshots + logs:
             _log.info("purge: removing %s", path)
@@ -103,9 +103,6 @@ class Purger:
                 done(error)
 
         _remove(self._data_disk, snapshots, snapshots_removed)
-
-    def _end_later(self, done: Callable[[StorageError | None], None], error: StorageError) -> None:
-        self._env.call_soon(lambda: done(error))
 
 
 def _remove(disk: Disk, paths: list[str], done: Done) -> None:

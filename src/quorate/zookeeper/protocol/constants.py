@@ -127,7 +127,6 @@ ADMIN: Final = 16
 ALL: Final = 31
 
 # The flags of create (CreateMode.java).
-PERSISTENT: Final = 0
 EPHEMERAL: Final = 1
 PERSISTENT_SEQUENTIAL: Final = 2
 EPHEMERAL_SEQUENTIAL: Final = 3

@@ -7,6 +7,7 @@ replies to their connections. So a whole batch costs one fsync, and one socket w
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from logging import DEBUG, getLogger
 from typing import Final, NamedTuple, cast
@@ -66,7 +67,6 @@ from quorate.consensus.zab.timings import STARTUP_WAIT
 from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.zookeeper.config.dynamic_files import DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.persistence.member_list_file import MemberListFile, ServedList
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
@@ -148,25 +148,10 @@ class ZooKeeperMember(Driver):
         self.role = RoleChange(State.LOOKING, -1, 0, False)
         self.role_since = self._unavailable_since = self.started
         self._role_changed = role_changed
-        settings = RequestSettings(
-            super_digest=config.super_digest,
-            extended_types_enabled=config.extended_types_enabled,
-            enforce_quota=config.enforce_quota,
-            digest_enabled=config.digest_enabled,
-            max_buffer=config.max_buffer,
-            skip_acl=config.skip_acl,
-            logins=config.logins,
-            x509_super_user=config.x509_super_user,
-            local_sessions=config.local_sessions_enabled and not config.standalone,
-            upgrade_local_sessions=config.local_sessions_upgrading_enabled,
-            multi_read_max_ops=config.multi_read_max_ops,
-            multi_read_max_bytes=config.multi_read_max_bytes,
-            container_never_used_ms=config.container_never_used_ms,
-        )
         self.server = Server(
             env,
             0 if config.standalone else config.my_id,
-            settings,
+            replace(config, local_sessions=False) if config.standalone else config,
             config.tick_time,
             (config.min_session_timeout, config.max_session_timeout),
             max(config.max_client_connections, 0),

@@ -558,10 +558,6 @@ class DataTree:
     def ephemeral_count(self) -> int:
         return sum(map(len, self.ephemerals.values()))
 
-    def approximate_data_size(self) -> int:
-        """Return the characters of all paths plus the bytes of all data."""
-        return self.data_size
-
 
 def _failed_parts(parts: list[Record]) -> list[TxnResult]:
     """Return the results of a failed multi, which applies no part. In some old logs, not all parts are errors."""

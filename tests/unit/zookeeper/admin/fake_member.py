@@ -4,18 +4,16 @@ from collections.abc import Collection, Mapping, Sequence
 
 from quorate.common.process_usage import ProcessUsage
 from quorate.common.time_units import MILLISECOND
+from quorate.consensus.zab.configuration import ServerSpec, parse
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 from quorate.zookeeper.server.status import (
     ConfigSummary,
     ConnectionInfo,
-    EnsembleMember,
     LearnerInfo,
-    MemberView,
     Phase,
     Role,
-    WatchSummary,
-    ZxidDigest,
 )
 
 FIRST = 0x100001B3ABA0000
@@ -37,8 +35,8 @@ def _second_connection() -> ConnectionStats:
     return stats
 
 
-class Member(MemberView):
-    """A MemberView whose methods return attributes that tests can change."""
+class Member(MemberStatus):
+    """A MemberStatus whose methods return attributes that tests can change."""
 
     def __init__(self, role: Role = Role.LEADER, phase: Phase | None = Phase.BROADCAST) -> None:
         self._role = role
@@ -60,7 +58,7 @@ class Member(MemberView):
             ConnectionInfo(("127.0.0.1", 39114), FIRST, 10000, WALL, 1822000, 0, True, _first_connection()),
             ConnectionInfo(("::1", 39130), 0, 0, WALL, 1812000, 2, False, _second_connection()),
         ]
-        self.shown_digests = [ZxidDigest(0x100000080, 2, 1234567890123), ZxidDigest(0x100000100, 2, (1 << 64) - 5)]
+        self.shown_digests = [(0x100000080, 1234567890123), (0x100000100, (1 << 64) - 5)]
 
     @property
     def serving(self) -> bool:
@@ -133,7 +131,7 @@ class Member(MemberView):
     def ephemerals(self) -> Mapping[int, Collection[str]]:
         return {SECOND: {"/b"}, FIRST: {"/a/z", "/a/e"}}
 
-    def digests(self) -> Sequence[ZxidDigest]:
+    def digests(self) -> Sequence[tuple[int, int]]:
         return self.shown_digests
 
     def last_snapshot(self) -> tuple[int, int] | None:
@@ -148,8 +146,8 @@ class Member(MemberView):
     def watch_count(self) -> int:
         return 5
 
-    def watch_summary(self) -> WatchSummary:
-        return WatchSummary(2, 3, 4)
+    def watch_summary(self) -> tuple[int, int, int]:
+        return 2, 3, 4
 
     def watches_by_session(self) -> Mapping[int, Collection[str]]:
         return {SECOND: {"/a"}, FIRST: {"/zzz", "/a/b", "/a"}}
@@ -183,17 +181,15 @@ class Member(MemberView):
     def reset_connection_stats(self) -> None:
         self.connection_resets += 1
 
-    def ensemble(self) -> Sequence[EnsembleMember]:
+    def ensemble(self) -> Sequence[ServerSpec]:
         if self._phase is None:
             return []
-        hosts = [("one", False), ("two", False), ("three", False), ("four", True)]
-        return [
-            EnsembleMember(sid, [(host, 2888)], [(host, 3888)], None if observer else (host, 2181), observer)
-            for sid, (host, observer) in enumerate(hosts, 1)
-        ]
+        voters = enumerate(("one", "two", "three"), 1)
+        lines = [f"server.{sid}={host}:2888:3888:participant;{host}:2181" for sid, host in voters]
+        return parse("\n".join([*lines, "server.4=four:2888:3888:observer", "version=0"]).encode()).servers
 
-    def myself(self) -> EnsembleMember | None:
-        return next((member for member in self.ensemble() if member.sid == self.config.server_id), None)
+    def myself(self) -> ServerSpec | None:
+        return next((member for member in self.ensemble() if member.id == self.config.server_id), None)
 
     def membership(self) -> str:
         return "server.1=one:2888:3888:participant;one:2181\nversion=0"

@@ -259,8 +259,8 @@ def test_read_only_mode_and_upgrading_need_local_sessions() -> None:
     config = read(text + "localSessionsEnabled=true", "1")
     assert config.warnings == []
     assert config.four_letter_words == {"srvr", "isro"}
-    assert config.local_sessions_enabled
-    assert config.local_sessions_upgrading_enabled
+    assert config.local_sessions
+    assert config.upgrade_local_sessions
     assert config.read_only_mode_enabled
 
 

@@ -57,7 +57,7 @@ def test_fresh_tree_matches_apache() -> None:
         assert (node.czxid, node.mzxid, node.pzxid, node.ctime, node.mtime, node.version, node.cversion) == (0,) * 7
         assert node.acl is (READ_ACL if path == "/zookeeper/config" else OPEN_ACL)
         assert node.aversion == (-1 if path == "/zookeeper/config" else 0)
-    assert (tree.node_count, tree.approximate_data_size(), tree.last_zxid) == (5, 44, 0)
+    assert (tree.node_count, tree.data_size, tree.last_zxid) == (5, 44, 0)
     check(tree)
 
 
