@@ -50,9 +50,10 @@ AREAS = {
     ),
     "records": (
         "Records of internal topics and control batches, and the consumer protocol's subscriptions and assignments",
-        "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker ControlRecordTypeSchema "
-        "LeaderChangeMessage SnapshotHeaderRecord SnapshotFooterRecord KRaftVersionRecord VotersRecord "
-        "LegacyOffsetCommitKey OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue ConsumerGroup* "
+        "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker "
+        "SnapshotHeaderRecord SnapshotFooterRecord VotersRecord "
+        "OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue "
+        "ConsumerGroupCurrent* ConsumerGroupMember* ConsumerGroupMetadata* ConsumerGroupTarget* "
         "TransactionLogKey TransactionLogValue",
     ),
     "metadata": ("Records of __cluster_metadata", "*Record"),

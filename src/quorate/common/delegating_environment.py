@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorate.common.environment import Environment, Handler, Listener, Timer
+from quorate.common.environment import Environment, Handler, Listener
 
 
 class DelegatingEnvironment:
@@ -11,24 +11,12 @@ class DelegatingEnvironment:
     def __init__(self, inner: Environment) -> None:
         self.inner = inner
         self.random = inner.random
-
-    def now(self) -> int:
-        return self.inner.now()
-
-    def wall_ms(self) -> int:
-        return self.inner.wall_ms()
-
-    def secret(self, size: int) -> bytes:
-        return self.inner.secret(size)
-
-    def call_soon(self, callback: Callable[[], None]) -> None:
-        self.inner.call_soon(callback)
-
-    def next_period(self, period: int, phase: int = 0) -> int:
-        return self.inner.next_period(period, phase)
-
-    def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
-        return self.inner.call_at(when, callback)
+        self.now = inner.now
+        self.wall_ms = inner.wall_ms
+        self.secret = inner.secret
+        self.call_soon = inner.call_soon
+        self.next_period = inner.next_period
+        self.call_at = inner.call_at
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False

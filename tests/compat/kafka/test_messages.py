@@ -27,10 +27,7 @@ GROUPS, TRANSACTIONS, CLIENTS, METADATA = (
 CLIENT_RECORDS = (
     "ConsumerProtocol",
     "EndTxnMarker",
-    "ControlRecord",
-    "LeaderChange",
     "Snapshot",
-    "KRaftVersion",
     "Voters",
 )
 

@@ -34,7 +34,7 @@ class BrokerRegistration:
     """A registered broker.
 
     A fenced broker leads no partition and is in no ISR. A broker in controlled shutdown may still lead until its
-    partitions have moved.
+    partitions have moved. A registration in an image is never modified, only replaced.
 
     Attributes:
         epoch: The broker epoch, which is new at every registration.
@@ -65,14 +65,6 @@ class BrokerRegistration:
         """The lowest and highest supported level of each feature."""
         self.fenced = True
         self.shutting_down = False
-
-    def copy(self) -> "BrokerRegistration":
-        """Return a copy to modify. A registration in an image is never modified."""
-        clone = BrokerRegistration(
-            self.id, self.epoch, self.incarnation, self.listeners, self.rack, self.directories, self.features
-        )
-        clone.cordoned, clone.fenced, clone.shutting_down = self.cordoned, self.fenced, self.shutting_down
-        return clone
 
     @property
     def active(self) -> bool:

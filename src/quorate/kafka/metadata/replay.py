@@ -6,6 +6,7 @@ version and configuration.
 """
 
 from collections.abc import Callable, Iterable
+from copy import copy
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.acls import acl_of
@@ -80,7 +81,7 @@ def _unregister(image: MetadataImage, message: Message, delta: MetadataDelta) ->
 
 
 def _change_broker(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
-    broker = image.brokers[message["broker_id"]].copy()
+    broker = copy(image.brokers[message["broker_id"]])
     fenced, shutting_down = message.get("fenced", 0), message.get("in_controlled_shutdown", 0)
     if fenced:
         # 1 fences, -1 unfences

@@ -10,7 +10,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, counter, gauge, lines
+from quorate.common.metrics import CONTENT_TYPE, Family, gauge, lines, process_families
 from quorate.kafka.metrics import broker, controller
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed, not_found
 
@@ -82,13 +82,8 @@ class MetricsEndpoint:
         yield from controller.families(node, self._elections)
         yield internal_errors.metric()
         process = self._usage()
-        yield counter("process_cpu_seconds_total", "CPU time of this process", process.cpu_seconds)
-        yield gauge("process_resident_memory_bytes", "Resident memory in bytes", process.resident_bytes)
-        yield gauge("process_virtual_memory_bytes", "Virtual memory in bytes", process.virtual_bytes)
-        yield gauge("process_start_time_seconds", "Start time of the process, in Unix seconds", process.started)
+        yield from process_families(process)
         if process.read_bytes >= 0:
             prefix = "kafka_server_kafkaserver_linux_disk_"
             yield gauge(f"{prefix}read_bytes", "Bytes that the process has read from disk", process.read_bytes)
             yield gauge(f"{prefix}write_bytes", "Bytes that the process has written to disk", process.written_bytes)
-        yield gauge("process_open_fds", "Open files and connections", process.open_files)
-        yield gauge("process_max_fds", "Limit of open file descriptors", process.max_files)

@@ -5,6 +5,7 @@ from functools import partial
 from logging import INFO, WARNING, getLogger
 from typing import Final
 
+from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler
 from quorate.common.time_units import MINUTE
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -46,19 +47,11 @@ class Transports:
         """Stop watching certificates for changes. There are none without TLS."""
 
 
-class _PeerEnvironment:
+class _PeerEnvironment(DelegatingEnvironment):
     """An ``Environment`` like ``env`` for connections to one listener of the other nodes."""
 
     def __init__(self, env: Environment, listener: str, login: Login | None) -> None:
-        self.random = env.random
-        self.now = env.now
-        self.wall_ms = env.wall_ms
-        self.secret = env.secret
-        self.call_soon = env.call_soon
-        self.next_period = env.next_period
-        self.call_at = env.call_at
-        self.listen = env.listen
-        self._env = env
+        super().__init__(env)
         self._listener = listener
         self._login = login
         self._reported: dict[tuple[str, int, str], tuple[int, int]] = {}
@@ -68,8 +61,8 @@ class _PeerEnvironment:
         watched: Handler = WatchedHandler(handler, partial(self._report, host, port))
         if self._login is not None:
             client = handler if isinstance(handler, NodeConnection) else None
-            watched = SaslClientAuthenticator(self._env, watched, self._login, timeout, client)
-        self._env.connect(host, port, watched, timeout)
+            watched = SaslClientAuthenticator(self.inner, watched, self._login, timeout, client)
+        self.inner.connect(host, port, watched, timeout)
 
     def _report(self, host: str, port: int, reason: str) -> None:
         now = self.now()

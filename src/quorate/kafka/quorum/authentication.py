@@ -12,6 +12,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
@@ -35,22 +36,14 @@ def restricts_access(config: "ServerConfig") -> bool:
     return bool(listener.protocol.startswith("SASL") or maps_principals or config.get("authorizer.class.name"))
 
 
-class AuthenticatingEnvironment:
+class AuthenticatingEnvironment(DelegatingEnvironment):
     """An ``Environment`` whose listeners pass on only authenticated and authorized connections.
 
     Everything else is delegated to ``env``. ``watch`` must be called before the first connection arrives.
     """
 
     def __init__(self, env: Environment, config: "ServerConfig") -> None:
-        self.random = env.random
-        self.now = env.now
-        self.wall_ms = env.wall_ms
-        self.secret = env.secret
-        self.call_soon = env.call_soon
-        self.next_period = env.next_period
-        self.call_at = env.call_at
-        self.connect = env.connect
-        self._env = env
+        super().__init__(env)
         self._config = config
         self._requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")
         self._authorizing = bool(config.get("authorizer.class.name"))
@@ -59,11 +52,11 @@ class AuthenticatingEnvironment:
         """Set up SASL and the authorizer with the SCRAM credentials and ACLs of ``image``. Raises ConfigError."""
         config = self._config
         self.authorizer = Authorizer(image, *config.security.authorizer_settings())
-        self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image, renewable=False)
+        self._sasl = SaslServerAuthenticator(self.inner, config, config.controller_listeners, image, renewable=False)
         dispatcher = Dispatcher(None, image, SUPPORTED)
         dispatcher.add(self._sasl.handlers())
         dispatcher.check = self._sasl.check
-        self._connections = SocketServer(self._env, config, dispatcher.run)
+        self._connections = SocketServer(self.inner, config, dispatcher.run)
         self._connections.login_max_bytes = self._sasl.max_bytes
         self.quotas = self._connections.quotas
         self.accept_login = self._connections.accept(config.controller_listeners[0].name)
@@ -85,7 +78,7 @@ class AuthenticatingEnvironment:
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
-        return self._env.listen(host, port, partial(_GuardedConnection, self, accept), backlog, members=members)
+        return self.inner.listen(host, port, partial(_GuardedConnection, self, accept), backlog, members=members)
 
     def close(self) -> None:
         self._connections.close()

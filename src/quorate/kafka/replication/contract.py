@@ -18,10 +18,6 @@ Such a broker is registered, and neither fenced nor shutting down.
 class LeaderEpochLookup(Protocol):
     """The log's leader epochs, each with the offset of its first record (``leader-epoch-checkpoint``)."""
 
-    @property
-    def latest(self) -> int:
-        """The latest leader epoch, or -1 if there is none."""
-
     def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
         """Return the largest epoch up to ``epoch`` and its end offset, or (-1, -1) if unknown (KIP-101, KIP-279)."""
 

@@ -1,5 +1,7 @@
 """Tests that FindCoordinator names only a broker that the client can use."""
 
+from copy import copy
+
 from tests.unit.kafka.coordinator.coordinator_bench import Call, CoordinatorBench, set_leaders
 
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
@@ -17,7 +19,7 @@ def find(bench: CoordinatorBench, version: int, key_type: int = 0) -> tuple[int,
 def test_coordinator_is_an_unfenced_leader_with_the_listener_of_the_client() -> None:
     bench = CoordinatorBench()
     assert (find(bench, 3), find(bench, 4)) == ((0, 1, "NONE"), (0, 1, ""))
-    fenced, hidden = bench.image.brokers[1].copy(), bench.image.brokers[1].copy()
+    fenced, hidden = copy(bench.image.brokers[1]), copy(bench.image.brokers[1])
     fenced.fenced, hidden.listeners = True, {}
     bench.image.brokers |= {2: fenced, 3: hidden}
     for leader in (-1, 2, 3):

@@ -19,29 +19,12 @@ ConsumerProtocolAssignment 0-3
 EndTxnMarker 0-0
   coordinator_epoch i32
 
-ControlRecordTypeSchema 0-0
-  type i16
-
-LeaderChangeMessage 0-1 flexible 0+
-  version i16
-  leader_id i32
-  voters [{}]
-    voter_id i32
-    voter_directory_id uuid 1+
-  granting_voters [{}]
-    voter_id i32
-    voter_directory_id uuid 1+
-
 SnapshotHeaderRecord 0-0 flexible 0+
   version i16
   last_contained_log_timestamp i64
 
 SnapshotFooterRecord 0-0 flexible 0+
   version i16
-
-KRaftVersionRecord 0-0 flexible 0+
-  version i16
-  kraft_version i16
 
 VotersRecord 0-0 flexible 0+
   version i16
@@ -55,11 +38,6 @@ VotersRecord 0-0 flexible 0+
     kraft_version_feature {}
       min_supported_version i16
       max_supported_version i16
-
-LegacyOffsetCommitKey 0-0
-  group string
-  topic string
-  partition i32
 
 OffsetCommitKey 1-1
   group string
@@ -135,27 +113,6 @@ ConsumerGroupMetadataKey 3-3
 ConsumerGroupMetadataValue 0-0 flexible 0+
   epoch i32
   metadata_hash i64 #0
-
-ConsumerGroupPartitionMetadataKey 4-4
-  group_id string
-
-ConsumerGroupPartitionMetadataValue 0-0 flexible 0+
-  topics [{}]
-    topic_id uuid
-    topic_name string
-    num_partitions i32
-    partition_metadata [{}]
-      partition i32
-      racks [string]
-
-ConsumerGroupRegularExpressionKey 16-16
-  group_id string
-  regular_expression string
-
-ConsumerGroupRegularExpressionValue 0-0 flexible 0+
-  topics [string]
-  version i64
-  timestamp i64
 
 ConsumerGroupTargetAssignmentMemberKey 7-7
   group_id string
