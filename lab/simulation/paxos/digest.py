@@ -2,6 +2,7 @@
 
 from hashlib import blake2b
 
+from quorate.kv.protocol.items import pack_item
 from quorate.kv.store.state_machine import KvStateMachine
 
 
@@ -13,7 +14,7 @@ def digest_of(machine: KvStateMachine) -> bytes:
     for key in sorted(store.keys(b"", b"")):
         # A key without readable items is kept only for a snapshot in progress, and is not part of the state.
         if readable := store.readable(key):
-            hashed.update(repr([item.fields() for item in readable]).encode())
+            hashed.update(repr([pack_item(item) for item in readable]).encode())
     for id_, session in sorted(machine.sessions.items()):
         hashed.update(repr((id_, session.ttl_ms, session.acked, sorted(session.replies.items()))).encode())
     for id_, lease in sorted(machine.leases.items()):

@@ -200,7 +200,7 @@ def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
 def test_kv_configuration_is_valid(tmp_path: Path) -> None:
     ports = written(tmp_path, 3)
     for number in (1, 2, 3):
-        config = node_config.load(str(tmp_path / "kv" / str(number) / "node.toml")).kv
+        config = node_config.load(str(tmp_path / "kv" / str(number) / "node.toml"))
         assert config is not None
         assert config.sid == number
         assert config.data_dir == str(tmp_path / "kv" / str(number) / "data")

@@ -30,7 +30,7 @@ http = "10.0.0.2:8500"
 
 
 def load(file: str) -> KvConfig:
-    config = node_config.load(file).kv
+    config = node_config.load(file)
     assert config is not None
     return config
 

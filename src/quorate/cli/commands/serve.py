@@ -19,4 +19,4 @@ def run(arguments: argparse.Namespace) -> int:
     # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node.store import process
 
-    return process.run(config.kv, config.hosts)
+    return process.run(config)

@@ -88,8 +88,8 @@ class GroupHost(Protocol):
     def name_of(self, sid: int) -> str:
         """Return the name of a member in messages."""
 
-    def touch(self) -> None:
-        """Mark the group as having output, and schedule a drain."""
+    def schedule(self) -> None:
+        """Schedule a drain."""
 
     def send_item(self, sid: int, kind: int, body: list[bytes]) -> None: ...
 
@@ -161,14 +161,14 @@ class Group:
 
     def propose(self, payload: bytes) -> None:
         self.peer.propose(payload)
-        self._owner.touch()
+        self._owner.schedule()
 
     def read(self, key: Hashable, staleness: int = 0) -> None:
         if staleness and 0 <= self._owner.env.now() - staleness <= self._fresh_at:
             self.service.read_ready(key)
             return
         self._queued_reads.append(key)
-        self._owner.touch()
+        self._owner.schedule()
 
     # ---- calls from the host
 
@@ -229,7 +229,7 @@ class Group:
         if self._unapplied:
             self._apply(everything=False)
         if self._unapplied:
-            self._owner.touch()
+            self._owner.schedule()
         elif self._elected is not None:
             elected, self._elected = self._elected, None
             self._change_role(elected)
@@ -387,7 +387,7 @@ class Group:
         base = min([base, *self._held()])
         if base > self.peer.acceptor.log.base:
             self.peer.trim(base)
-            self._owner.touch()
+            self._owner.schedule()
 
     def _lagging(self, event: Lagging) -> None:
         download = self._download
@@ -465,7 +465,7 @@ class Group:
         log.error("cannot use the downloaded snapshot: %s", error)
         self._download = None
         self.peer.resync()
-        self._owner.touch()
+        self._owner.schedule()
 
     def _adopt_snapshot(self, index: int, members: Members, terms: Terms, restorer: Restorer) -> None:
         self._download = None
@@ -474,7 +474,7 @@ class Group:
             # This member caught up in the meantime, but the leader may have more entries by now.
             self._apply(everything=True)  # The log may now be trimmed up to the snapshot.
             self.peer.resync()
-            self._owner.touch()
+            self._owner.schedule()
             return
         log.info("caught up to %d from a snapshot", index)
         self._unapplied.clear()
@@ -483,7 +483,7 @@ class Group:
         self._log_bytes = 0
         self.peer.installed(index, members, terms)
         self._release()
-        self._owner.touch()
+        self._owner.schedule()
 
     # ---- membership
 
@@ -509,7 +509,7 @@ class Group:
             self._reconfiguration = Reconfiguration(member, adding, now, timeout, callback)
             if adding:
                 self.peer.add_learner(member.sid)
-            self._owner.touch()
+            self._owner.schedule()
 
     def membership(self) -> tuple[int, bool]:
         """Return a value that changes whenever the membership changes or becomes chosen."""
@@ -550,7 +550,7 @@ class Group:
             self._end_reconfiguration(error)
             return
         reconfiguration.proposed = True
-        self._owner.touch()
+        self._owner.schedule()
 
     def _end_reconfiguration(self, error: QuorateError | None) -> None:
         reconfiguration, self._reconfiguration = self._reconfiguration, None
@@ -567,7 +567,7 @@ class Group:
             callback(error)
             return
         self._pending_hand_over = (sid, callback)
-        self._owner.touch()
+        self._owner.schedule()
 
     # ---- time
 
@@ -583,7 +583,7 @@ class Group:
         if download is not None and now - download.request_time >= timeout:
             download.request()
         if self._reconfiguration is not None:
-            self._owner.touch()
+            self._owner.schedule()
 
     def _log_wait(self) -> None:
         if missing := ", ".join(map(self._owner.name_of, self._waiting_for)):

@@ -172,7 +172,7 @@ class Host(Driver):
             superblock_disk: The disk for the journal's superblock, by default ``snapshot_disk``.
         """
         super().__init__(env, failed)
-        self._role_changed = role_changed
+        self.role_changed = role_changed
         self.snapshot_disk = snapshot_disk
         self.settings = settings
         self._cleaned = self._written(lambda: None)
@@ -272,7 +272,7 @@ class Host(Driver):
         self.journal.remove_old(self._cleaned)
         self.links.begin()
         self._refresh_addresses()
-        self.touch()
+        self.schedule()
 
     def stop(self) -> None:
         if self._unstored and not self._stopped:
@@ -281,13 +281,7 @@ class Host(Driver):
         self.links.close()
         self._superblock.flush()
 
-    def role_changed(self) -> None:
-        self._role_changed()
-
     # ---- the drain
-
-    def touch(self) -> None:
-        self.schedule()
 
     def _carry_out(self) -> None:
         group = self.group
@@ -314,7 +308,7 @@ class Host(Driver):
             if writes:
                 self.group.peer.tick(self.env.now())
                 self.group.peer.persisted(writes[-1].token)
-                self.touch()
+                self.schedule()
             if any(isinstance(write, Install) for write in writes):
                 self.journal.remove_old(self._cleaned)
             if self.journal.segments > _SEGMENTS and self.journal.needs_oldest:
@@ -353,7 +347,7 @@ class Host(Driver):
         if self._store_at != NEVER and now >= self._store_at and not self._stopped:
             self._write([])
         self.group.tick(now, 4 * self.settings.election_timeout)
-        self.touch()
+        self.schedule()
 
     # ---- links
 
@@ -367,7 +361,7 @@ class Host(Driver):
         self.group.peer.tick(self.env.now())
         self.group.peer.connected(sid)
         self.group.reconnected(sid)
-        self.touch()
+        self.schedule()
 
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)
@@ -375,7 +369,7 @@ class Host(Driver):
         self._changes.lost(sid)
         self.group.peer.tick(self.env.now())
         self.group.peer.disconnected(sid)
-        self.touch()
+        self.schedule()
 
     def received(self, sid: int, frame: bytes) -> None:
         if self._stopped or sid in self.conflicts:
@@ -408,7 +402,7 @@ class Host(Driver):
                 group.check(validation.check(message, sid, self.settings.sid, bounds))
                 group.peer.tick(now)
                 group.peer.receive(sid, message)
-                self.touch()
+                self.schedule()
 
     # ---- histories
 

@@ -114,8 +114,8 @@ class ChangeRouter:
                 f"response to a membership change has {len(body)} bytes, expected at least {_RESPONSE.size}"
             )
         number, status = _RESPONSE.unpack_from(body)
-        leader, callback = self._waiting.get(number, (0, _ignore))
-        if leader != sender:
+        leader, callback = self._waiting.get(number, (0, None))
+        if callback is None or leader != sender:
             return
         del self._waiting[number]
         if status == _DONE:
@@ -133,7 +133,3 @@ class ChangeRouter:
                     f"the connection to the leader, member {sid}, was lost; the outcome of the change is unknown"
                 )
             )
-
-
-def _ignore(error: QuorateError | None) -> None:
-    """Ignore a duplicate response."""

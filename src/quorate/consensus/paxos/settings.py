@@ -1,9 +1,8 @@
 """The settings and timings of a Paxos group. Paxos is safe with any timing, so all values are our own."""
 
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.consensus.paxos.messages import SID_MAX
 from quorate.errors import UsageError
-
-SID_MAX = 0xFFFF
 
 ELECTION_TIMEOUT = 500 * MILLISECOND  # Above ordinary stalls of a loaded machine, which would depose the leader.
 """The default minimum silence of the leader before an election."""

@@ -7,7 +7,6 @@ messages in Apache's format.
 A zxid is ``epoch << 32 | counter``.
 """
 
-from collections.abc import Hashable
 from typing import Final
 
 from quorate.common.mypyc import mypyc_attr
@@ -64,18 +63,15 @@ def _fields_of(kind: type) -> tuple[str, ...]:
 
 
 class Message:
-    """The base class of all messages. Equality, hash and repr use the fields, and are too slow for hot paths."""
+    """The base class of all messages. Equality and repr use the fields, and are too slow for hot paths."""
 
     __slots__: tuple[str, ...] = ()
 
-    def fields(self) -> tuple[Hashable, ...]:
+    def fields(self) -> tuple[object, ...]:
         return tuple([getattr(self, name) for name in _fields_of(type(self))])
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Message) and type(other) is type(self) and other.fields() == self.fields()
-
-    def __hash__(self) -> int:
-        return hash((type(self).__name__, self.fields()))
 
     def __repr__(self) -> str:
         inner = ", ".join(
@@ -219,8 +215,8 @@ class Proposals(Message):
         self.inform = inform
         self.encoded: bytes | None = None
 
-    def fields(self) -> tuple[Hashable, ...]:
-        return (None, tuple(self.entries), self.inform)
+    def fields(self) -> tuple[object, ...]:
+        return (None, self.entries, self.inform)
 
 
 class Acks(Message):

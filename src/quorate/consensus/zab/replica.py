@@ -62,9 +62,6 @@ class Append(Message):
         self.entries = entries
         self.token = token
 
-    def fields(self) -> tuple[Hashable, ...]:
-        return tuple(self.entries), self.token
-
 
 class Truncate(Message):
     """Durably truncate the log after ``zxid``."""

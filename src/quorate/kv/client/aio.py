@@ -17,7 +17,6 @@ value, and a write waits. It raises ``LockedError`` if that takes too long.
 
 import asyncio
 import json
-import logging
 import os
 import random
 import ssl
@@ -37,7 +36,6 @@ from quorate.kv.protocol import commands, results, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
 from quorate.runtime.disk.secret_files import read_keys
 
-log = logging.getLogger(__name__)
 Value = TypeVar("Value")
 
 _NOW = wire.GET_HEAD.pack(0, 0)

@@ -53,24 +53,8 @@ class StoredItem:
             and self.holder == other.holder
         )
 
-    def fields(self) -> tuple[object, ...]:
-        return (
-            self.created,
-            self.flags,
-            self.holder,
-            self.key,
-            self.lease,
-            self.lock_index,
-            self.modified,
-            self.value,
-            self.version,
-        )
-
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, StoredItem) and other.fields() == self.fields()
-
-    def __hash__(self) -> int:
-        return hash((self.key, self.modified))
+        return isinstance(other, StoredItem) and pieces_of(other) == pieces_of(self)
 
     def __repr__(self) -> str:
         return f"StoredItem({self.key!r}, {self.value!r}, version={self.version}, modified={self.modified})"

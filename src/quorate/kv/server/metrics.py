@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, process_families
+from quorate.common.metrics import CONTENT_TYPE, Family, counter, encode, gauge, process_families
 from quorate.common.process_usage import ProcessUsage
 from quorate.consensus.paxos.host import Host
 from quorate.kv.server.server import KvServer
@@ -41,53 +41,37 @@ class Metrics:
     def collect(self) -> Iterator[Family]:
         yield from self._paxos()
         yield from self._store()
-        yield labelled("quorate_kv_connections", "Clients connected", "gauge", [({}, self._server.connections)])
+        yield gauge("quorate_kv_connections", "Clients connected", self._server.connections)
         yield internal_errors.metric()
         syncs = self._syncs
-        yield labelled("quorate_journal_segments", "Files of the journal", "gauge", [({}, self._host.journal.segments)])
-        yield labelled("quorate_journal_syncs", "Syncs of the journal's disk", "counter", [({}, syncs.count)])
-        yield labelled(
-            "quorate_journal_sync_seconds",
-            "Total duration of the journal's syncs",
-            "counter",
-            [({}, syncs.total_ms / 1000)],
+        yield gauge("quorate_journal_segments", "Files of the journal", self._host.journal.segments)
+        yield counter("quorate_journal_syncs_total", "Syncs of the journal's disk", syncs.count)
+        yield counter(
+            "quorate_journal_sync_seconds_total", "Total duration of the journal's syncs", syncs.total_ms / 1000
         )
-        yield labelled(
-            "quorate_journal_sync_max_seconds", "Duration of the slowest sync", "gauge", [({}, syncs.max_ms / 1000)]
-        )
+        yield gauge("quorate_journal_sync_max_seconds", "Duration of the slowest sync", syncs.max_ms / 1000)
 
     def _paxos(self) -> Iterator[Family]:
         group = self._host.group
         log = group.peer.acceptor.log
-        yield _gauge("paxos_leading", "1 if this member leads the group", group.leading)
-        yield _gauge("paxos_leader", "Member id of the leader, 0 if unknown", group.leader)
-        yield _gauge("paxos_members", "Members of the group", len(log.sids))
-        yield _gauge("paxos_last_index", "Last index in the log", log.last)
-        yield _gauge("paxos_decided_index", "Last index known to be chosen", log.decided)
-        yield _gauge("paxos_applied_index", "Last index applied", group.applied)
-        yield _gauge("paxos_first_index", "Last index that is only in a snapshot", log.base)
+        yield gauge("quorate_paxos_leading", "1 if this member leads the group", group.leading)
+        yield gauge("quorate_paxos_leader", "Member id of the leader, 0 if unknown", group.leader)
+        yield gauge("quorate_paxos_members", "Members of the group", len(log.sids))
+        yield gauge("quorate_paxos_last_index", "Last index in the log", log.last)
+        yield gauge("quorate_paxos_decided_index", "Last index known to be chosen", log.decided)
+        yield gauge("quorate_paxos_applied_index", "Last index applied", group.applied)
+        yield gauge("quorate_paxos_first_index", "Last index that is only in a snapshot", log.base)
 
     def _store(self) -> Iterator[Family]:
         service = self._server.service
         machine = service.machine
-        yield _gauge("kv_revision", "Revision of the store", machine.store.revision)
-        yield _gauge("kv_compacted_revision", "Oldest readable revision", machine.store.compacted)
-        yield _gauge("kv_keys", "Keys", len(machine.store.current))
-        yield _gauge("kv_leases", "Leases, including Consul sessions", len(machine.leases))
-        yield _gauge("kv_sessions", "Sessions of clients", len(machine.sessions))
-        yield _gauge("kv_intents", "Prepared branches of transactions", len(machine.locks.intents))
-        yield _gauge("kv_outcomes", "Stored outcomes of transactions", len(machine.outcomes.of))
-        yield _gauge("kv_watches", "Watches on this member", len(service.watches))
-        yield labelled(
-            "quorate_kv_commands",
-            "Commands this member proposed as leader",
-            "counter",
-            [({}, service.proposed_commands)],
-        )
-        yield labelled(
-            "quorate_kv_batches", "Batches this member proposed as leader", "counter", [({}, service.proposed_batches)]
-        )
-
-
-def _gauge(name: str, text: str, value: float) -> Family:
-    return labelled(f"quorate_{name}", text, "gauge", [({}, value)])
+        yield gauge("quorate_kv_revision", "Revision of the store", machine.store.revision)
+        yield gauge("quorate_kv_compacted_revision", "Oldest readable revision", machine.store.compacted)
+        yield gauge("quorate_kv_keys", "Keys", len(machine.store.current))
+        yield gauge("quorate_kv_leases", "Leases, including Consul sessions", len(machine.leases))
+        yield gauge("quorate_kv_sessions", "Sessions of clients", len(machine.sessions))
+        yield gauge("quorate_kv_intents", "Prepared branches of transactions", len(machine.locks.intents))
+        yield gauge("quorate_kv_outcomes", "Stored outcomes of transactions", len(machine.outcomes.of))
+        yield gauge("quorate_kv_watches", "Watches on this member", len(service.watches))
+        yield counter("quorate_kv_commands_total", "Commands this member proposed as leader", service.proposed_commands)
+        yield counter("quorate_kv_batches_total", "Batches this member proposed as leader", service.proposed_batches)

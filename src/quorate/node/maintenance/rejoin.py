@@ -31,7 +31,7 @@ from quorate.zookeeper.persistence.txn_log import FOLDER
 
 def kv(file: str) -> str:
     """Set aside the logs of a member of the store, and return a one-line summary. Raises UsageError or StorageError."""
-    config = nodeconfig.load(file).kv
+    config = nodeconfig.load(file)
     if len(config.members) == 1:
         raise UsageError(
             f"{file}: kv.members has no other member to take a history from; list them, and set join = true"

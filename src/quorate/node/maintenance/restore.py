@@ -148,9 +148,7 @@ def _read_folder(backup: str) -> DataTree:
 
 def _kv(file: str, backup: str, times: int) -> str:
     """Restore a member of the key-value store. ``times`` is as in ``_zookeeper``."""
-    config = nodeconfig.load(file).kv
-    if config is None:
-        raise UsageError(f"{file}: there is no table kv, so there is no store to restore")
+    config = nodeconfig.load(file)
     _require_empty(config.data_dir)
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     with opened(backup) as disk:

@@ -81,6 +81,8 @@ class KvConfig(NamedTuple):
     """The number of revisions that are kept for historical reads and watches."""
     listen: Mapping[str, str] = {}
     tls: TlsConfig | None = None
+    hosts: Sequence[str] = ()
+    """The host names by which clients reach the node over HTTP, besides those in ``members``."""
     rejoin: str = "quorate rejoin kv FILE.toml"
     """The command that sets a member's history aside, for messages."""
 
@@ -94,17 +96,7 @@ class KvConfig(NamedTuple):
         return split_host_port(self.listen.get(name) or self.myself.addresses[name])
 
 
-class NodeConfig(NamedTuple):
-    """The contents of ``node.toml``."""
-
-    sid: int
-    kv: KvConfig
-    tls: TlsConfig | None
-    hosts: Sequence[str]
-    """The host names by which clients reach the node over HTTP."""
-
-
-def load(file: str) -> NodeConfig:
+def load(file: str) -> KvConfig:
     """Read and validate a ``node.toml``.
 
     Raises:
@@ -121,8 +113,7 @@ def load(file: str) -> NodeConfig:
     data_dir = _path(node, "data_dir")
     node.reject_unknown_keys()
 
-    kv = _kv(kv_table, sid, data_dir, tls)
-    return NodeConfig(sid, kv, tls, hosts)
+    return _kv(kv_table, sid, data_dir, tls)._replace(hosts=hosts)
 
 
 def _path(table: Table, key: str) -> str:

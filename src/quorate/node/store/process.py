@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -39,9 +39,9 @@ from quorate.security.tls_settings import REQUIRED
 log = logging.getLogger(__name__)
 
 
-def run(config: KvConfig, hosts: Sequence[str] = ()) -> int:
+def run(config: KvConfig) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
-    return loop.run(lambda env: KvProcess(env, config, hosts).stop)
+    return loop.run(lambda env: KvProcess(env, config).stop)
 
 
 class StorePart:
@@ -70,10 +70,9 @@ class StorePart:
         self._config = config
         self.disks: list[FileDisk | MemoryDisk] = []
         self._open_disk = open_disk or partial(FileDisk, loop=env.loop)
-        self._backlog = backlog
         self._report_role = report_role
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
-        self.kv_server = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
+        self.kv_server = KvServer(env, self._describe, backlog, self._keys, config.cluster_key)
         self.host: Host | None = None
         try:
             self._start()
@@ -144,8 +143,7 @@ class StorePart:
 class KvProcess:
     """The resources of a key-value store process. The constructor starts it."""
 
-    def __init__(self, env: AsyncioEnvironment, config: KvConfig, hosts: Sequence[str] = ()) -> None:
-        """Start the member. ``hosts`` are the host names of its HTTP port, besides those in ``config``."""
+    def __init__(self, env: AsyncioEnvironment, config: KvConfig) -> None:
         self._env = env
         self._config = config
         self._listeners: list[Listener] = []
@@ -160,9 +158,9 @@ class KvProcess:
         assert store.host is not None
         self._administration = AdminApi(store.host)
         self._metrics = Metrics(store.host, store.kv_server, store.disks[0].syncs, usage)
-        hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
+        hosts = [*config.hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         try:
-            self._administer(self._administration)
+            self._administer()
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
             if env.request_rules is not None:
                 from quorate.cluster.faults import kv
@@ -180,10 +178,10 @@ class KvProcess:
             return self._administration.status(request)
         return self._metrics(request) if request.path == PATH else not_found()
 
-    def _administer(self, administration: AdminApi) -> None:
+    def _administer(self) -> None:
         path = os.path.join(self._config.data_dir, SOCKET)
         try:
-            self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, administration).accept))
+            self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, self._administration).accept))
         except UsageError as error:
             # The file system may not support sockets, for example. Reads and writes work without this one.
             log.warning("members cannot be changed here with `quorate member`: %s", error)

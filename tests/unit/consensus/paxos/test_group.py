@@ -249,7 +249,7 @@ def test_host_dials_its_members_reports_roles_and_closes_its_port() -> None:
     network.go()
     for message in (Prepare(OLD, 0, 0, 0), AcceptSync(OLD, 1, (configuration(2, 3, 4, 9),), 0)):
         host.received(2, b"".join(wire.pack(message)))
-    host.touch()
+    host.schedule()
     network.go()
     host.stop()
     assert (network.dialled[2:], len(roles), network.ports) == (["10.0.0.4"], 1, {})

@@ -137,7 +137,7 @@ def test_snapshot_is_not_adopted_by_a_member_that_has_caught_up(decided: int) ->
 def test_snapshot_replaces_chosen_entries_that_are_not_applied_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 0)
     node = Node()
-    monkeypatch.setattr(node.host, "touch", lambda: None)
+    monkeypatch.setattr(node.host, "schedule", lambda: None)
     node.follow(OLD, commands("ab"), 2)
     node.group.handle(node.group.drain().events)
     node.receive(2, Behind(OLD, 3))
