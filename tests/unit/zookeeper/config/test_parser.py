@@ -706,7 +706,7 @@ def test_every_field_is_used_by_the_server() -> None:
     text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path not in own)
     # standalone_enabled is read by MemberConfig.standalone, and unlisted by MemberConfig.myself.
     unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled", "unlisted"}
-    assert sorted(name for name in unread if not re.search(rf"(config|_file)\.{name}\b", text)) == []
+    assert sorted(name for name in unread if not re.search(rf"(config|_file|settings)\.{name}\b", text)) == []
 
 
 def test_documentation_lists_every_key() -> None:
