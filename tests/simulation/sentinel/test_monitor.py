@@ -4,6 +4,7 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.commands.sentinel_set import set_options
+from quorate.sentinel.monitor.instances import Following
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.protocol.resp import ReplyError
 
@@ -17,7 +18,7 @@ def test_replicas_are_ranked_by_priority_then_offset() -> None:
     monitor = scenario.monitor(1)
     assert candidates(master, monitor.parameters, monitor.env.now()) == [third, second, first]
     third.priority = 0
-    second.has_master_data = False
+    second.following = Following.UNCONFIRMED
     assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 
 

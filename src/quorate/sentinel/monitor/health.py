@@ -6,7 +6,7 @@ The rules that choose the new master are not repeated here: the assessment asks 
 from typing import Protocol
 
 from quorate.common.time_units import MINUTE, SECOND
-from quorate.sentinel.monitor.instances import S_DOWN, Master, RedisReplica
+from quorate.sentinel.monitor.instances import S_DOWN, Master, Protection, RedisReplica
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.master_health import Blocker, MasterHealth
@@ -41,7 +41,7 @@ def assess(master: Master, services: Services, strict: StrictHealth | None) -> M
 
 
 def _is_detached(replica: RedisReplica) -> bool:
-    return replica.foreign or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
+    return replica.protection is not Protection.NONE or replica.info_at - replica.attached_at > DETACHED_MAX
 
 
 def usable_sentinels(master: Master) -> int:

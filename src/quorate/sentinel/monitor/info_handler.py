@@ -32,6 +32,7 @@ from quorate.sentinel.monitor.instances import (
     S_DOWN,
     SLAVE,
     WAIT_PROMOTION,
+    Following,
     Instance,
     Master,
     Promotion,
@@ -122,7 +123,8 @@ class InfoHandler:
         if instance.runid:
             self._events.emit_for(NOTICE, "+reboot", instance)
             if isinstance(instance, RedisReplica):
-                instance.has_master_data, instance.rejections = False, 0
+                instance.rejections = 0
+                _doubt_data(instance)
             if isinstance(instance, Master) and instance.config.reboot_down_after_ms:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_at = now
@@ -165,7 +167,7 @@ class InfoHandler:
             ):
                 self._machines[master].replica_promoted(replica)
             return
-        replica.has_master_data = False
+        _doubt_data(replica)
         if master.config.strict or not self._may_repair(replica, now):
             return
         if replica.rejections and now < replica.convert_at:
@@ -206,10 +208,12 @@ class InfoHandler:
 
     def _follows(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
-        replica.has_followed, replica.rejections = True, 0
-        following = replica.master_link_up and replica.follows(master.address, self._resolver)
-        if following or (replica.replid and replica.replid == master.replid):
-            replica.has_master_data = True
+        replica.rejections = 0
+        attached = replica.master_link_up and replica.follows(master.address, self._resolver)
+        if attached or (replica.replid and replica.replid == master.replid):
+            replica.following = Following.CONFIRMED
+        elif replica.following is Following.NEVER:
+            replica.following = Following.UNCONFIRMED
         if replica.link.paused and replica.follows(master.address, self._resolver):
             replica.link.paused = not replica.link.send(None, "CLIENT", "UNPAUSE")  # Its handover was not completed.
         if _just_replaced(replica, now) and not replica.follows(master.address, self._resolver):
@@ -273,6 +277,12 @@ def _just_replaced(replica: RedisReplica, now: int) -> bool:
     # Between the promotion and the switch, ``former_address`` still belongs to the failover before.
     switched = master.switched_at >= master.forced_at
     return switched and replica.address == master.former_address and 0 < master.forced_at > now - timings.SWITCH_WINDOW
+
+
+def _doubt_data(replica: RedisReplica) -> None:
+    """Record that the server may no longer have the master's data."""
+    if replica.following is Following.CONFIRMED:
+        replica.following = Following.UNCONFIRMED
 
 
 def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:

@@ -70,6 +70,30 @@ class DataOrigin(Enum):
     """The server has restarted without that data, and has not synchronized since. Any keys are stray writes."""
 
 
+class Following(Enum):
+    """The evidence that a server follows the master. ``info_handler`` makes the transitions.
+
+    A record starts at ``NEVER``, and does not return there. The old master gets a new record in a switch.
+    """
+
+    NEVER = auto()
+    """No INFO has shown the replica role."""
+    UNCONFIRMED = auto()
+    """An INFO has shown that role. A restart, or an INFO with the master role, leads back here from ``CONFIRMED``."""
+    CONFIRMED = auto()
+    """An INFO has also shown a working link to the master, or the master's replication id."""
+
+
+class Protection(Enum):
+    """The reason why ``protect-data`` leaves a server alone. ``data_guard`` has the transitions."""
+
+    NONE = auto()
+    CONFLICT = auto()
+    """The server is not reconfigured, because that would destroy data that the master has lost."""
+    FOREIGN = auto()
+    """The server seems to be another deployment's. It is neither reconfigured, promoted, saved nor shown to clients."""
+
+
 class Promotion(Enum):
     """The progress of the selected replica. It advances in this order, and starts again with each selection."""
 
@@ -198,8 +222,7 @@ class RedisReplica(Instance):
         """The time since which the replica has reported this master."""
         self.attached_at = now
         """The time of the last INFO that showed a working link to the master, or else of the discovery."""
-        self.has_master_data = False
-        """True if the replica has been seen with the master's data, and has not acted as a master since."""
+        self.following = Following.NEVER
         self.rejections = 0
         """The number of demotions that the server has rejected since it started or last was a replica."""
         self.convert_at = 0
@@ -207,19 +230,19 @@ class RedisReplica(Instance):
         self.reconf_sent_at = 0
         self.polls = 0
         """The number of extra INFO requests since the last REPLICAOF."""
-        self.has_followed = False
-        """True if the server has reported the replica role since the last switch."""
         self.origin = DataOrigin.UNKNOWN
+        """The origin of our own server's data. It is kept while a foreign server has the address."""
         self.examined_runid = ""
-        """The run id of the process that ``origin`` and ``foreign`` were last updated for."""
+        """The run id of the process that ``origin`` and ``protection`` were last updated for."""
         self.source_replid = ""
         """The replication id with which the replica was last seen attached to the master."""
-        self.foreign = False
-        """True if ``protect-data`` takes the server for another deployment's. ``origin`` is kept for our own server."""
+        self.protection = Protection.NONE
         self.has_lost_data = False
         """True if the master has lost its data, and this server has not synchronized since. It may still have it."""
-        self.has_conflict = False
-        """True while the server is not reconfigured because that would destroy its data."""
+
+    @property
+    def foreign(self) -> bool:
+        return self.protection is Protection.FOREIGN
 
     @property
     def master_config(self) -> MasterConfig:
@@ -236,7 +259,7 @@ class RedisReplica(Instance):
     @property
     def is_former_master(self) -> bool:
         """True if the server was the master before the last switch, and has not been demoted yet."""
-        return self.address == self.master.former_address and not self.has_followed
+        return self.address == self.master.former_address and self.following is Following.NEVER
 
 
 class Sentinel(Instance):

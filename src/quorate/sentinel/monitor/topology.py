@@ -236,12 +236,10 @@ class Topology:
             replica.flags &= 0 if finished else RECONF
             replica.s_down_at = 0
             replica.conf_changed_at = now
-            replica.has_followed = False
             if promoted is not None and promoted.has_lost_data:
                 replica.has_lost_data = False  # The new master has that data, too.
         old_master = self._attach_replica(master, old_address, old_link)
         old_master.flags = 0 if finished else RECONF_DONE
-        old_master.has_master_data = False
         if old_report is not NO_REPORT:
             old_master.member_report, old_master.origin = old_report, DataOrigin.REPLICATED
         for replica in master.replicas.values():

@@ -24,13 +24,34 @@ from                evidence                                            to
 ``REPLICATED``      its INFO shows another process, which started empty ``RESTARTED_EMPTY``
 ``RESTARTED_EMPTY`` it is attached, or has restarted with data          ``REPLICATED``
 =================== =================================================== ===================
+
+Its ``Protection`` changes as follows.
+
+====================== ================================================================= ============
+from                   evidence                                                          to
+====================== ================================================================= ============
+``NONE``               it needs a repair, which would destroy its data                   ``CONFLICT``
+``CONFLICT``           it is attached, or a repair would no longer destroy its data      ``NONE``
+``NONE``, ``CONFLICT`` its INFO shows another server, with a sign of another deployment  ``FOREIGN``
+``FOREIGN``            its INFO shows our server, or no sign after a restart or a flush; ``NONE``
+                       or the settings no longer guard foreign servers
+====================== ================================================================= ============
 """
 
 from functools import partial
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
-from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, DataOrigin, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.instances import (
+    NO_REPORT,
+    S_DOWN,
+    SLAVE,
+    DataOrigin,
+    Instance,
+    Master,
+    Protection,
+    RedisReplica,
+)
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.replicas.foreign_servers import foreign_sign
@@ -206,7 +227,9 @@ class DataGuard:
         if related or (attached and master.link.connected_since(master.info_at)):
             master.histories = _extended(master.histories, info)
         if attached:
-            replica.has_conflict, replica.source_replid = False, info.replid
+            replica.source_replid = info.replid
+            if replica.protection is Protection.CONFLICT:
+                replica.protection = Protection.NONE
             if info.replid == master.replid:
                 replica.has_lost_data = False
         if ours:
@@ -228,7 +251,7 @@ class DataGuard:
     def _mark(self, replica: RedisReplica, sign: str | None) -> None:
         """Record that the server is foreign because of ``sign``, or that it is not if that is None."""
         if sign or replica.foreign:
-            replica.foreign = sign is not None
+            replica.protection = Protection.FOREIGN if sign else Protection.NONE
             self._persistence.changed(replica.master)
         if sign:
             self._events.emit_for(WARNING, "+foreign-server", replica)
@@ -241,10 +264,10 @@ class DataGuard:
             )
 
     def may_reconfigure(self, replica: RedisReplica) -> bool:
-        """Return whether the server may be pointed at its master. A refusal is reported once."""
+        """Return whether a server that is not foreign may be pointed at its master. A refusal is reported once."""
         master = replica.master
         conflict = spared(replica, master)
-        if conflict and not replica.has_conflict:
+        if conflict and replica.protection is Protection.NONE:
             self._events.emit_for(WARNING, "+data-conflict", replica)
             log.warning(
                 "%s is not made a replica of %s: that master of %s is empty or has restarted empty, and this server "
@@ -253,5 +276,5 @@ class DataGuard:
                 master.address,
                 master.name,
             )
-        replica.has_conflict = conflict
+        replica.protection = Protection.CONFLICT if conflict else Protection.NONE
         return not conflict

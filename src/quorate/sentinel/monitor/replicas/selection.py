@@ -24,7 +24,7 @@ also has that offset if the best replica is not in that stream at all, as after 
 
 from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Master, RedisReplica
+from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Following, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.data_guard import has_synced
 
 
@@ -55,14 +55,14 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
 
 def _preference(server: RedisReplica, best: RedisReplica | None = None) -> tuple[bool, int, int, bool, str]:
     """Return the sort key of a candidate. ``best`` is the best one that has the replica role."""
-    has_data, offset = server.has_master_data, 0
+    following, offset = server.following, 0
     if server.role_reported == SLAVE:
         offset = server.offset
     elif best is not None and server.branched_from == best.replid and server.branched_at - 1 > best.offset:
-        has_data, offset = best.has_master_data, server.branched_at - 1
+        following, offset = best.following, server.branched_at - 1
     elif _was_promoted(server) and not _in_stream(best, server.master):
         offset = server.branched_at - 1
-    return not has_data, server.priority, -offset, not server.runid, server.runid.lower()
+    return following is not Following.CONFIRMED, server.priority, -offset, not server.runid, server.runid.lower()
 
 
 def _was_promoted(server: RedisReplica) -> bool:
@@ -71,4 +71,6 @@ def _was_promoted(server: RedisReplica) -> bool:
 
 
 def _in_stream(replica: RedisReplica | None, master: Master) -> bool:
-    return replica is not None and (replica.has_master_data or master.replid in replica.report.histories)
+    return replica is not None and (
+        replica.following is Following.CONFIRMED or master.replid in replica.report.histories
+    )
