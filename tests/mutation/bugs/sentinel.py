@@ -25,7 +25,7 @@ from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
-from quorate.sentinel.monitor.instances import MASTER, Master, RedisReplica
+from quorate.sentinel.monitor.instances import FORCE_FAILOVER, MASTER, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
 from quorate.sentinel.monitor.replicas import data_guard
 from quorate.sentinel.monitor.strict import orders
@@ -191,7 +191,7 @@ def _for_ever(self: Tilt) -> bool:
 
 
 def _elect_without_votes(self: Election) -> None:
-    if self._master.flags & (1 << 8):
+    if self._master.flags & FORCE_FAILOVER:
         self._listener.elected()
     else:
         _count(self)

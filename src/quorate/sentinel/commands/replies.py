@@ -6,7 +6,7 @@ The fields and their order are those of Redis Sentinel, because some clients cou
 from quorate.common.time_units import SECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_STATES,
+    NO_FAILOVER,
     Instance,
     Master,
     RedisReplica,
@@ -39,7 +39,7 @@ def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Val
         "link-pending-commands": link.pending,
         "link-refcount": link.references,
     }
-    if isinstance(one, Master) and one.failover_state != FAILOVER_STATES[0]:
+    if isinstance(one, Master) and one.failover_state != NO_FAILOVER:
         fields["failover-state"] = one.failover_state
     fields |= {
         "last-ping-sent": age_ms(now, link.ping_since),

@@ -31,7 +31,6 @@ from quorate.sentinel import timings
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     NO_FAILOVER,
     O_DOWN,
@@ -177,7 +176,7 @@ class Election:
         """Start an election in a new epoch."""
         master = self._master
         self._state.enter(WAIT_START)
-        master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if forced else 0)
+        master.flags |= FORCE_FAILOVER if forced else 0
         master.requesting_votes = False
         master.failover_start_at = self._env.now()
         self._raise_epoch(1)

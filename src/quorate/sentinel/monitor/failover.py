@@ -1,8 +1,8 @@
 """The failover that this sentinel leads, from its election to the new configuration (``sentinelFailoverStateMachine``).
 
 The states, the events and their order are those of Redis Sentinel: ``wait_start`` (the election), ``select_slave``,
-``send_slaveof_noone``, ``wait_promotion``, ``reconf_slaves`` and ``update_config``. The failover can be aborted until
-the selected replica reports the master role. After that, it always completes.
+``send_slaveof_noone``, ``wait_promotion`` and ``reconf_slaves``. Its ``update_config`` takes no time here. The failover
+can be aborted until the selected replica reports the master role. After that, it always completes.
 
 Differences from Redis Sentinel:
 
@@ -23,24 +23,18 @@ from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     NO_FAILOVER,
-    PROMOTED,
-    RECONF,
-    RECONF_DONE,
-    RECONF_INPROG,
-    RECONF_SENT,
     RECONF_SLAVES,
     S_DOWN,
     SELECT_SLAVE,
     SEND_SLAVEOF_NOONE,
     SLAVE,
-    UPDATE_CONFIG,
     WAIT_PROMOTION,
     Instance,
     InstanceLink,
     Promotion,
+    Reconf,
     RedisReplica,
     SwitchoverMode,
 )
@@ -54,7 +48,9 @@ from quorate.sentinel.monitor.topology import Topology
 log = getLogger(__name__)
 
 POLL_MIN, POLL_MAX = 10 * MILLISECOND, 1 * SECOND
-"""The range of the INFO interval while a change is expected, in milliseconds."""
+"""The range of the INFO interval while a change is expected."""
+_BUSY = (Reconf.SENT, Reconf.IN_PROGRESS)
+"""The states of the replicas that count against ``parallel-syncs``."""
 
 
 class Failover:
@@ -195,8 +191,6 @@ class Failover:
         """Select a replica for a forced failover. The offsets have changed, and the first choice may have failed."""
         master, started_at = self._master, self._env.now()
         first, failed = master.promoted, master.promotion is Promotion.ORDERED
-        if first is not None:
-            first.flags &= ~PROMOTED
         master.promoted = None
         self._state.enter(SELECT_SLAVE)
 
@@ -224,7 +218,6 @@ class Failover:
         """Select ``replica`` as the next master, and start the handover or the promotion."""
         self._events.emit_for(WARNING, "+selected-slave", replica)
         self._switchover.warn(replica)
-        replica.flags |= PROMOTED
         replica.polls = 0
         self._master.promoted = replica
         self._master.promotion = Promotion.PENDING
@@ -307,7 +300,7 @@ class Failover:
         if master.switchover_mode is SwitchoverMode.FORCED:
             master.forced_at = self._env.now()  # ``info_handler`` demotes the old master when it responds.
         elif master.handover:
-            self._switchover.release(replica)
+            self._switchover.release(replica, master.handover)
         self._hellos.send_all(master)
         self.proceed()
 
@@ -322,7 +315,7 @@ class Failover:
         master = self._master
         if master.failover_state == RECONF_SLAVES:
             self.finish()
-        master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if planned else 0)
+        master.flags |= FORCE_FAILOVER if planned else 0
         master.failover_epoch, master.failover_start_at = epoch, self._env.now()
         self._events.emit_for(WARNING, "+try-failover", master)
         self.lead()
@@ -334,9 +327,7 @@ class Failover:
             self.finish()
         replica = link.users[0]
         assert isinstance(replica, RedisReplica)
-        master.flags |= FAILOVER_IN_PROGRESS
         master.failover_epoch, master.promoted = epoch, replica
-        replica.flags |= PROMOTED
         self._events.emit_for(WARNING, "+selected-slave", replica)
         self._events.emit_for(NOTICE, "+failover-state-send-slaveof-noone", replica)
         self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
@@ -351,11 +342,12 @@ class Failover:
             return
         now = self._env.now()
         self._skip_slow_replicas(now)
-        busy = sum([1 for replica in master.replicas.values() if replica.flags & (RECONF_SENT | RECONF_INPROG)])
+        busy = sum([1 for replica in master.replicas.values() if replica.reconf in _BUSY])
         for replica in master.replicas.values():
             if busy >= master.config.parallel_syncs:
                 break
-            if not replica.flags & (RECONF | PROMOTED) and self._reconfigure(replica, "+slave-reconf-sent"):
+            waiting = replica.reconf is Reconf.NONE and replica is not master.promoted
+            if waiting and self._reconfigure(replica, "+slave-reconf-sent"):
                 busy += 1
         self._detect_end(now)
 
@@ -368,7 +360,7 @@ class Failover:
         link.hold()
         sent = not replica.flags & S_DOWN if strict else replicaof.follow(self._config, replica, master.current)
         if sent:
-            replica.flags |= RECONF_SENT
+            replica.reconf = Reconf.SENT
             replica.reconf_sent_at = self._env.now()
             replica.polls = 0
             self._events.emit_for(NOTICE, event, replica)
@@ -387,20 +379,20 @@ class Failover:
         """
         timeout = self._parameters.slave_reconf_timeout * MILLISECOND
         for replica in self._master.replicas.values():
-            if replica.flags & RECONF_SENT and now - replica.reconf_sent_at > timeout:
+            if replica.reconf is Reconf.SENT and now - replica.reconf_sent_at > timeout:
                 self._events.emit_for(NOTICE, "-slave-reconf-sent-timeout", replica)
-                replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
+                replica.reconf = Reconf.DONE
 
     def followed(self, replica: RedisReplica) -> None:
         """Advance the reconfiguration of a replica after its INFO."""
         master = replica.master
-        if replica.flags & RECONF_SENT and replica.follows(master.current, self._resolver):
-            replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
+        if replica.reconf is Reconf.SENT and replica.follows(master.current, self._resolver):
+            replica.reconf = Reconf.IN_PROGRESS
             self._events.emit_for(NOTICE, "+slave-reconf-inprog", replica)
-        if replica.flags & RECONF_INPROG and replica.master_link_up:
-            replica.flags = replica.flags & ~RECONF_INPROG | RECONF_DONE
+        if replica.reconf is Reconf.IN_PROGRESS and replica.master_link_up:
+            replica.reconf = Reconf.DONE
             self._events.emit_for(NOTICE, "+slave-reconf-done", replica)
-        if replica.flags & RECONF_DONE:
+        if replica.reconf is Reconf.DONE:
             self.proceed()
 
     def _detect_end(self, now: int) -> None:
@@ -408,14 +400,15 @@ class Failover:
         left = [
             replica
             for replica in master.replicas.values()
-            if not replica.flags & (PROMOTED | RECONF_DONE | S_DOWN) and not self._spared(replica)
+            if replica is not master.promoted and replica.reconf is not Reconf.DONE
+            if not replica.flags & S_DOWN and not self._spared(replica)
         ]
         if not left:
             self.finish()
         elif self._state.timed_out():
             self._events.emit_for(WARNING, "+failover-end-for-timeout", master)
             for replica in left:
-                if not replica.flags & RECONF_SENT:
+                if replica.reconf is not Reconf.SENT:
                     self._reconfigure(replica, "+slave-reconf-sent-be")
             self.finish()
         else:
@@ -424,7 +417,7 @@ class Failover:
                 self._announce()
             delay = POLL_MAX
             for replica in left:
-                if replica.flags & (RECONF_SENT | RECONF_INPROG):
+                if replica.reconf in _BUSY:
                     wait = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
                     replica.polls += 1
                     self._heartbeat.request_info_in(replica, wait)
@@ -445,7 +438,6 @@ class Failover:
         """Complete the failover (``update_config``): the promoted replica becomes the master."""
         master = self._master
         self._events.emit_for(WARNING, "+failover-end", master)
-        self._state.enter(UPDATE_CONFIG)
         if master.promotion is Promotion.ANNOUNCED:
             self._state.clear()
             return
@@ -463,7 +455,7 @@ class Failover:
 
     def drop(self) -> None:
         """End any failover without an event. A master that is in the middle of a handover accepts writes again."""
-        if self._master.failover_state not in (RECONF_SLAVES, UPDATE_CONFIG):
+        if self._master.failover_state != RECONF_SLAVES:
             self._switchover.cancel()
         self._state.clear()
 
@@ -475,7 +467,7 @@ class Failover:
             retry_ms: The delay before the next attempt. By default it doubles with each attempt.
         """
         master = self._master
-        assert master.failover_state not in (NO_FAILOVER, RECONF_SLAVES, UPDATE_CONFIG)
+        assert master.failover_state not in (NO_FAILOVER, RECONF_SLAVES)
         self._events.emit_for(WARNING, event, master)
         self._switchover.cancel()
         self._state.clear()

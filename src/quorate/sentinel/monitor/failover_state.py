@@ -5,13 +5,11 @@ from collections.abc import Callable
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     NO_FAILOVER,
-    PROMOTED,
-    RECONF,
     Master,
     Promotion,
+    Reconf,
     SwitchoverMode,
 )
 from quorate.sentinel.monitor.tilt import Tilt
@@ -27,7 +25,7 @@ class FailoverState:
         self.timer: Timer | None = None
 
     def enter(self, state: str) -> None:
-        """Change to ``state``, one of ``instances.FAILOVER_STATES``."""
+        """Change to ``state``, one of the failover states in ``instances``."""
         self.master.failover_state = state
         self.master.failover_state_changed_at = self._env.now()
         self.cancel_step()
@@ -56,16 +54,13 @@ class FailoverState:
         return age > self.master.config.failover_timeout_ms * MILLISECOND
 
     def clear(self) -> None:
-        """Return to ``NO_FAILOVER``, and clear the failover flags of the master and its replicas."""
+        """Return to ``NO_FAILOVER``, and clear the failover progress of the master and its replicas."""
         master = self.master
         self.enter(NO_FAILOVER)
-        master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
+        master.flags &= ~FORCE_FAILOVER
         master.requesting_votes = False
         master.promotion = Promotion.PENDING
         master.switchover_mode = SwitchoverMode.BEST_EFFORT
-        master.handover = ""
-        if master.promoted is not None:
-            master.promoted.flags &= ~PROMOTED
-            master.promoted = None
+        master.handover = master.promoted = None
         for replica in master.replicas.values():
-            replica.flags &= ~RECONF
+            replica.reconf = Reconf.NONE

@@ -16,8 +16,8 @@ from quorate.common.time_units import MILLISECOND
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.failure_detector import SdownDetector, SdownListener
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     MASTER_REBOOT,
+    NO_FAILOVER,
     O_DOWN,
     S_DOWN,
     SCRIPT_KILL_SENT,
@@ -247,7 +247,9 @@ class Heartbeat:
     def _info_period(self, instance: Instance) -> int:
         period = self._parameters.info_period
         if isinstance(instance, RedisReplica) and (
-            instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
+            instance.master.flags & (S_DOWN | O_DOWN)
+            or instance.master.failover_state != NO_FAILOVER
+            or instance.master_link_down_ms
         ):
             return min(period, INFO_PERIOD_FAST // MILLISECOND)
         return period

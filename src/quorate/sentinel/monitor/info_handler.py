@@ -23,12 +23,9 @@ from quorate.sentinel import timings
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     MASTER,
     MASTER_REBOOT,
     O_DOWN,
-    PROMOTED,
-    RECONF,
     S_DOWN,
     SLAVE,
     WAIT_PROMOTION,
@@ -36,6 +33,7 @@ from quorate.sentinel.monitor.instances import (
     Instance,
     Master,
     Promotion,
+    Reconf,
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST
@@ -158,13 +156,9 @@ class InfoHandler:
 
     def _claims_to_be_master(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
-        if replica.flags & PROMOTED:
+        if replica is master.promoted:
             # If another client promoted it during a handover, the old master may still accept writes.
-            if (
-                master.flags & FAILOVER_IN_PROGRESS
-                and master.failover_state == WAIT_PROMOTION
-                and master.promotion is Promotion.ORDERED
-            ):
+            if master.failover_state == WAIT_PROMOTION and master.promotion is Promotion.ORDERED:
                 self._machines[master].replica_promoted(replica)
             return
         _doubt_data(replica)
@@ -220,7 +214,7 @@ class InfoHandler:
             if self._guard.may_reconfigure(replica):
                 replicaof.follow(self._config, replica, master.address)
             self._heartbeat.request_info_in(replica, 100 * MILLISECOND)
-        elif replica.flags & RECONF:
+        elif replica.reconf is not Reconf.NONE:
             self._machines[master].replica_reported(replica)
         elif master.config.strict:
             return  # Only the leader of a strict master gives orders.

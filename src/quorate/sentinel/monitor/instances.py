@@ -20,20 +20,11 @@ S_DOWN = 1 << 0
 O_DOWN = 1 << 1
 MASTER_DOWN = 1 << 2
 """Set on a sentinel that reports the master as down."""
-FAILOVER_IN_PROGRESS = 1 << 3
-"""Set on a master."""
-PROMOTED = 1 << 4
-"""Set on the replica that a failover selected."""
-RECONF_SENT = 1 << 5
-RECONF_INPROG = 1 << 6
-RECONF_DONE = 1 << 7
-FORCE_FAILOVER = 1 << 8
+FORCE_FAILOVER = 1 << 3
 """Set on a master whose failover was requested by SENTINEL FAILOVER, so that it does not depend on an election."""
-SCRIPT_KILL_SENT = 1 << 9
-MASTER_REBOOT = 1 << 10
+SCRIPT_KILL_SENT = 1 << 4
+MASTER_REBOOT = 1 << 5
 """Set on a master that came back with another run id, and may be empty."""
-
-RECONF = RECONF_SENT | RECONF_INPROG | RECONF_DONE
 
 NO_FAILOVER = ""
 WAIT_START = "wait_start"
@@ -41,18 +32,7 @@ SELECT_SLAVE = "select_slave"
 SEND_SLAVEOF_NOONE = "send_slaveof_noone"
 WAIT_PROMOTION = "wait_promotion"
 RECONF_SLAVES = "reconf_slaves"
-UPDATE_CONFIG = "update_config"
-"""The failover states, as SENTINEL MASTER shows them."""
-FAILOVER_STATES = (
-    NO_FAILOVER,
-    WAIT_START,
-    SELECT_SLAVE,
-    SEND_SLAVEOF_NOONE,
-    WAIT_PROMOTION,
-    RECONF_SLAVES,
-    UPDATE_CONFIG,
-)
-"""The failover states in their order."""
+"""The failover states in their order, as SENTINEL MASTER shows them."""
 
 NO_REPORT = ParsedInfo("")
 
@@ -103,6 +83,34 @@ class Promotion(Enum):
     """SLAVEOF NO ONE was sent."""
     ANNOUNCED = auto()
     """The master has the new address, and only replicas remain to be reconfigured (``reconf_slaves``)."""
+
+
+class Reconf(Enum):
+    """The progress of another replica in ``reconf_slaves``. The values are the flags that replies show.
+
+    It advances in this order, but a replica that ignores the order goes from ``SENT`` to ``DONE``. The end of the
+    failover resets it.
+    """
+
+    NONE = ""
+    SENT = "reconf_sent"
+    """SLAVEOF was sent."""
+    IN_PROGRESS = "reconf_inprog"
+    """The replica names the new master."""
+    DONE = "reconf_done"
+    """Its link to the new master is up, or it is no longer waited for."""
+
+
+class Handover(Enum):
+    """The way in which the old master stops its writes in a switchover. The values are phrases for the log.
+
+    A switchover tries ``PAUSED``, and else ``DEMOTED``. With ``COORDINATED``, ``FENCED`` follows ``PAUSED`` once the
+    replica has caught up. A rejected SLAVEOF undoes the last step.
+    """
+
+    PAUSED = "with its writes paused"
+    DEMOTED = "after it was made a replica"
+    FENCED = "with its writes paused, and after it was made a replica"
 
 
 class SwitchoverMode(Enum):
@@ -182,19 +190,17 @@ class Instance:
         names.append(self.kind)
         if self.link.disconnected:
             names.append("disconnected")
-        names += [name for flag, name in _FLAG_NAMES if flags & flag]
-        return names
+        if flags & MASTER_DOWN:
+            names.append("master_down")
+        return names + self._failover_flags() + [name for flag, name in _FLAG_NAMES if flags & flag]
+
+    def _failover_flags(self) -> list[str]:
+        return []
 
 
 InstanceLink = Link[Instance]
 
 _FLAG_NAMES = (
-    (MASTER_DOWN, "master_down"),
-    (FAILOVER_IN_PROGRESS, "failover_in_progress"),
-    (PROMOTED, "promoted"),
-    (RECONF_SENT, "reconf_sent"),
-    (RECONF_INPROG, "reconf_inprog"),
-    (RECONF_DONE, "reconf_done"),
     (FORCE_FAILOVER, "force_failover"),
     (SCRIPT_KILL_SENT, "script_kill_sent"),
     (MASTER_REBOOT, "master_reboot"),
@@ -227,6 +233,7 @@ class RedisReplica(Instance):
         """The number of demotions that the server has rejected since it started or last was a replica."""
         self.convert_at = 0
         """The earliest time for the next demotion, if there are ``rejections``."""
+        self.reconf = Reconf.NONE
         self.reconf_sent_at = 0
         self.polls = 0
         """The number of extra INFO requests since the last REPLICAOF."""
@@ -251,6 +258,11 @@ class RedisReplica(Instance):
     @property
     def carries_hellos(self) -> bool:
         return not self.master.guards_foreign_servers or (not self.foreign and self.link.connected_since(self.info_at))
+
+    def _failover_flags(self) -> list[str]:
+        if self is self.master.promoted:
+            return ["promoted"]
+        return [] if self.reconf is Reconf.NONE else [self.reconf.value]
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
@@ -330,8 +342,7 @@ class Master(Instance):
         self.promoted: RedisReplica | None = None
         """The selected replica while a failover is in progress."""
         self.promotion = Promotion.PENDING
-        self.handover = ""
-        """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
+        self.handover: Handover | None = None
         self.histories: tuple[str, ...] = ()
         """The latest replication ids that this master and its predecessors have had."""
         self.switchover_mode = SwitchoverMode.BEST_EFFORT
@@ -348,6 +359,9 @@ class Master(Instance):
     def master_config(self) -> MasterConfig:
         return self.config
 
+    def _failover_flags(self) -> list[str]:
+        return [] if self.failover_state == NO_FAILOVER else ["failover_in_progress"]
+
     @property
     def guards_foreign_servers(self) -> bool:
         """True if servers that seem to belong to another deployment are left alone. Strict mode has its own rules."""
@@ -355,8 +369,8 @@ class Master(Instance):
 
     @property
     def current(self) -> Endpoint:
-        """The master's address for clients. From ``reconf_slaves`` on, it is that of the promoted replica."""
-        if self.promoted is not None and self.failover_state in (RECONF_SLAVES, UPDATE_CONFIG):
+        """The master's address for clients. In ``reconf_slaves``, it is that of the promoted replica."""
+        if self.promoted is not None and self.failover_state == RECONF_SLAVES:
             return self.promoted.address
         return self.address
 

@@ -13,7 +13,7 @@ from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
 from quorate.sentinel.config import model
-from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
+from quorate.sentinel.monitor.instances import RECONF_SLAVES, Master
 
 log = getLogger(__name__)
 
@@ -138,7 +138,7 @@ def record(master: Master) -> None:
     config.config_epoch = master.config_epoch
     config.leader_epoch = master.leader_epoch
     # At the end of a failover, the promoted replica is saved as the master, and the old master as a replica.
-    switching = master.promoted is not None and master.failover_state in (RECONF_SLAVES, UPDATE_CONFIG)
+    switching = master.failover_state == RECONF_SLAVES
     config.replicas = [
         model.Address(address.host, address.port)
         for replica in master.replicas.values()

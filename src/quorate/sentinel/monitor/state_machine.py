@@ -19,7 +19,6 @@ from quorate.sentinel.monitor.election import Election
 from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     NO_FAILOVER,
     RECONF_SLAVES,
     S_DOWN,
@@ -102,8 +101,7 @@ class MasterStateMachine:
         """Start a failover for SENTINEL FAILOVER. Raises CommandError."""
         master = self._master
         found = candidates(master, self._services.parameters, self._services.env.now())
-        busy = master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS
-        if busy or self._failover.would_undo(found):
+        if master.failover_state != NO_FAILOVER or self._failover.would_undo(found):
             raise CommandError("INPROG Failover already in progress")
         if not found:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")

@@ -35,6 +35,7 @@ from quorate.sentinel.monitor.instances import (
     S_DOWN,
     SLAVE,
     WAIT_PROMOTION,
+    Handover,
     Instance,
     InstanceLink,
     RedisReplica,
@@ -48,9 +49,6 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
 
-PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
-FENCED = "with its writes paused, and after it was made a replica"
-"""The ways of handing over, as the log describes them."""
 RELEASE_TRIES = 200
 
 
@@ -205,7 +203,7 @@ class Switchover:
 
     def _resume(self) -> None:
         """Stop the old master's writes. This is repeated after a lost connection, because it may have restarted."""
-        if self._master.handover in (DEMOTED, FENCED):
+        if self._master.handover in (Handover.DEMOTED, Handover.FENCED):
             self._demote(self._master.handover)
         else:
             self._info(self._master, self._inspect)
@@ -235,9 +233,9 @@ class Switchover:
             if isinstance(reply, ReplyError):
                 log.info("%s cannot pause its writes (%s); demoting it first", master.address, reply)
                 master.link.paused = False
-                self._demote(DEMOTED)
+                self._demote(Handover.DEMOTED)
             else:
-                master.handover = PAUSED
+                master.handover = Handover.PAUSED
                 self._info(master, self._catch_up)
 
         master.link.paused = True
@@ -248,15 +246,15 @@ class Switchover:
 
     def extend_pause(self) -> None:
         """Keep the old master's writes paused while the promotion is outstanding."""
-        if self._master.handover == PAUSED and self._master.link.paused:
+        if self._master.handover is Handover.PAUSED and self._master.link.paused:
             self._master.link.send(None, *self._pause_command())
 
-    def _demote(self, handover: str) -> None:
+    def _demote(self, handover: Handover) -> None:
         master = self._master
 
         def on_reply(reply: Value) -> None:
             if isinstance(reply, ReplyError):
-                master.handover = PAUSED if handover == FENCED else ""
+                master.handover = Handover.PAUSED if handover is Handover.FENCED else None
                 self.give_up(f"it rejected SLAVEOF ({reply})")
             else:
                 self._info(master, self._catch_up)
@@ -269,10 +267,10 @@ class Switchover:
         master = self._master
         replica = master.promoted
         assert replica is not None
-        demoted = master.handover != PAUSED
+        demoted = master.handover is not Handover.PAUSED
         # A restarted master counts from zero, under another replication id.
         comparable = replica.replid == master.replid
-        fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
+        fresh = comparable and (master.handover is Handover.FENCED or replica.info_at > master.info_at)
         drained = not replica.master_link_up and drops_replicas(master.version) and not self._coordinated
         if demoted and master.role_reported != SLAVE:
             self.give_up("it did not become a replica")
@@ -280,7 +278,7 @@ class Switchover:
             self._promote()
         elif fresh and not demoted and replica.offset >= master.offset:
             if self._coordinated:
-                self._demote(FENCED)
+                self._demote(Handover.FENCED)
             else:
                 self._confirm(master.replid, master.offset)
         elif self._env.now() >= self._deadline():
@@ -318,7 +316,7 @@ class Switchover:
     def cancel(self) -> None:
         """Restore the old master, because the failover is aborted before the promotion."""
         master = self._master
-        if master.handover in (DEMOTED, FENCED):
+        if master.handover in (Handover.DEMOTED, Handover.FENCED):
             self._restore(master.link, RELEASE_TRIES)
         if master.link.paused:
             master.link.paused = False
@@ -345,10 +343,10 @@ class Switchover:
         """Request INFO, so that the next attempt does not use the role and offset that this one saw."""
         self._heartbeat.request_info(self._master)
 
-    def release(self, replica: RedisReplica) -> None:
+    def release(self, replica: RedisReplica, handover: Handover) -> None:
         """Point the old master at the promoted replica, and close its clients once the other sentinels know."""
         master = self._master
-        log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
+        log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, handover.value)
         link, paused = master.link, master.link.paused
         link.paused = False
         # This is not a transaction, because the server would reject all of it if our user may not run CONFIG REWRITE.

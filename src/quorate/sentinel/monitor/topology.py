@@ -10,18 +10,15 @@ from quorate.sentinel.config.model import MasterConfig
 from quorate.sentinel.monitor.events import NOTICE, WARNING, master_of
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
     MASTER,
     MASTER_DOWN,
     NO_REPORT,
-    PROMOTED,
-    RECONF,
-    RECONF_DONE,
     DataOrigin,
     Instance,
     InstanceLink,
     Master,
     Promotion,
+    Reconf,
     RedisReplica,
     Sentinel,
 )
@@ -142,7 +139,7 @@ class Topology:
     def _reset_address_state(self, master: Master) -> None:
         """Clear the state that is valid for only one address of the master."""
         now = self._env.now()
-        master.flags &= FAILOVER_IN_PROGRESS
+        master.flags = 0
         master.leader = ""
         master.voted_at = master.retry_at = master.failover_start_at = master.attempts = master.lost_votes = 0
         master.s_down_at = master.o_down_at = master.reboot_at = 0
@@ -219,7 +216,6 @@ class Topology:
             master.info, master.info_at, master.report = promoted.info, promoted.info_at, promoted.report
             master.offset = promoted.offset
             master.replid = promoted.replid if promoted.role_reported == MASTER else ""
-            promoted.flags &= ~PROMOTED
         master.branched_from, master.branched_at = "", 0
         if promoted is not None and master.replid:
             master.branched_from, master.branched_at = promoted.branched_from, promoted.branched_at
@@ -233,13 +229,12 @@ class Topology:
         self._reset_address_state(master)
         master.replicas = {replica.name: replica for replica in others}
         for replica in others:
-            replica.flags &= 0 if finished else RECONF
-            replica.s_down_at = 0
+            replica.flags = replica.s_down_at = 0
             replica.conf_changed_at = now
             if promoted is not None and promoted.has_lost_data:
                 replica.has_lost_data = False  # The new master has that data, too.
         old_master = self._attach_replica(master, old_address, old_link)
-        old_master.flags = 0 if finished else RECONF_DONE
+        old_master.reconf = Reconf.NONE if finished else Reconf.DONE
         if old_report is not NO_REPORT:
             old_master.member_report, old_master.origin = old_report, DataOrigin.REPLICATED
         for replica in master.replicas.values():
