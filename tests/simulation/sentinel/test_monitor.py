@@ -14,10 +14,10 @@ def test_replicas_are_ranked_by_priority_then_offset() -> None:
     master = scenario.master(1)
     first, second, third = master.replicas.values()
     for replica, priority, offset in ((first, 100, 9), (second, 10, 5), (third, 10, 7)):
-        replica.priority, replica.offset = priority, offset
+        replica.replica_report.priority, replica.report.offset = priority, offset
     monitor = scenario.monitor(1)
     assert candidates(master, monitor.parameters, monitor.env.now()) == [third, second, first]
-    third.priority = 0
+    third.replica_report.priority = 0
     second.following = Following.UNCONFIRMED
     assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 

@@ -37,7 +37,7 @@ def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Val
         "runid": one.runid,
         "flags": ",".join(one.flag_names()),
         "link-pending-commands": link.pending,
-        "link-refcount": link.references,
+        "link-refcount": len(link.users),
     }
     if isinstance(one, Master) and one.failover_state != NO_FAILOVER:
         fields["failover-state"] = one.failover_state
@@ -88,14 +88,15 @@ def _master(master: Master) -> dict[str, str | int]:
 
 
 def _replica(replica: RedisReplica) -> dict[str, str | int]:
+    info = replica.replica_report
     return {
-        "master-link-down-time": replica.master_link_down_ms,
-        "master-link-status": "ok" if replica.master_link_up else "err",
-        "master-host": replica.master_host or "?",
-        "master-port": replica.master_port,
-        "slave-priority": replica.priority,
-        "slave-repl-offset": replica.offset,
-        "replica-announced": int(replica.announced),
+        "master-link-down-time": replica.report.link_down_ms,
+        "master-link-status": "ok" if info.link_up else "err",
+        "master-host": info.master_host or "?",
+        "master-port": info.master_port,
+        "slave-priority": info.priority,
+        "slave-repl-offset": replica.report.offset,
+        "replica-announced": int(info.announced),
     }
 
 

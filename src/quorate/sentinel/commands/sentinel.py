@@ -56,7 +56,7 @@ def master(client: Client, arguments: list[bytes]) -> CommandResult:
 
 def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
     found = named_master(client, arguments[0])
-    shown = [replica for replica in found.replicas.values() if replica.announced and not replica.foreign]
+    shown = [replica for replica in found.replicas.values() if replica.replica_report.announced and not replica.foreign]
     return [_describe_instance(client, replica) for replica in shown]
 
 

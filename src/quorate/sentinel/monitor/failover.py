@@ -73,12 +73,12 @@ class Failover:
         self.lacks_replica = False
         """True if the last attempt found no replica to promote."""
 
-    def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
-        """Schedule an INFO for ``replica``, with exponential backoff, and ``action`` at the same time."""
+    def _request_info_soon(self, replica: RedisReplica) -> int:
+        """Schedule an INFO for ``replica``, and return its delay, which doubles with each call."""
         delay = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
         replica.polls += 1
         self._heartbeat.request_info_in(replica, delay)
-        self._state.step_at(self._env.now() + delay, action)
+        return delay
 
     def would_undo(self, found: list[RedisReplica]) -> bool:
         """Return whether SENTINEL FAILOVER with the candidates ``found`` would only undo the last failover."""
@@ -135,7 +135,7 @@ class Failover:
         first_attempt_at = master.o_down_at + timings.FIRST_ATTEMPT_WINDOW
         present = [one for one in found if one.link.connected_since(first_attempt_at)]
         ready = [one for one in found if one in present or kept_running(one)]
-        return ready if present or any(one.offset >= master.offset for one in ready) else []
+        return ready if present or any(one.report.offset >= master.report.offset for one in ready) else []
 
     def _select(self) -> None:
         master = self._master
@@ -170,7 +170,7 @@ class Failover:
 
     def _master_outranks(self, replica: RedisReplica) -> bool:
         """Return whether the master still responds, and has writes that ``replica`` lacks."""
-        return self._master_responds() and self._master.offset > replica.offset
+        return self._master_responds() and self._master.report.offset > replica.report.offset
 
     def _master_may_be_restored(self, best: RedisReplica) -> bool:
         """Return whether another leader may have ended the master's SDOWN. Its order also closes our connection."""
@@ -206,7 +206,10 @@ class Failover:
                 recent = started_at - POLL_MAX
                 found = [one for one in found if self._switchover.attached(one) and one.info_at >= recent]
                 found = [one for one in found if one.report.link_up or one.report.link_was_up]
-                found.sort(key=lambda one: (*suspect(one), one.replid != master.replid or one.offset < master.offset))
+                current = [
+                    one for one in found if one.replid == master.replid and one.report.offset >= master.report.offset
+                ]
+                found.sort(key=lambda one: (*suspect(one), one not in current))
             if found:
                 self.choose(found[0])
             else:
@@ -261,7 +264,7 @@ class Failover:
         if master.failover_state != WAIT_PROMOTION:
             self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
             self._state.enter(WAIT_PROMOTION)
-        self.poll(replica, self.await_promotion)
+        self._state.step_at(self._env.now() + self._request_info_soon(replica), self.await_promotion)
         link.flush()
 
     def await_promotion(self) -> None:
@@ -270,7 +273,7 @@ class Failover:
         assert replica is not None
         if not self._expired(replica):
             self._switchover.extend_pause()
-            self.poll(replica, self.await_promotion)
+            self._state.step_at(self._env.now() + self._request_info_soon(replica), self.await_promotion)
 
     def _expired(self, replica: RedisReplica) -> bool:
         """Give up on ``replica`` if its promotion is overdue, and return True in that case."""
@@ -389,7 +392,7 @@ class Failover:
         if replica.reconf is Reconf.SENT and replica.follows(master.current, self._resolver):
             replica.reconf = Reconf.IN_PROGRESS
             self._events.emit_for(NOTICE, "+slave-reconf-inprog", replica)
-        if replica.reconf is Reconf.IN_PROGRESS and replica.master_link_up:
+        if replica.reconf is Reconf.IN_PROGRESS and replica.replica_report.link_up:
             replica.reconf = Reconf.DONE
             self._events.emit_for(NOTICE, "+slave-reconf-done", replica)
         if replica.reconf is Reconf.DONE:
@@ -414,37 +417,29 @@ class Failover:
         else:
             announce_at = master.failover_state_changed_at + timings.ANNOUNCE_WITHIN
             if master.promotion is not Promotion.ANNOUNCED and now >= announce_at:
-                self._announce()
-            delay = POLL_MAX
-            for replica in left:
-                if replica.reconf in _BUSY:
-                    wait = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
-                    replica.polls += 1
-                    self._heartbeat.request_info_in(replica, wait)
-                    delay = min(delay, wait)
-            when = now + delay
+                self._announce(finished=False)
+            delays = [self._request_info_soon(replica) for replica in left if replica.reconf in _BUSY]
+            when = now + min(delays, default=POLL_MAX)
             announced = master.promotion is Promotion.ANNOUNCED
             self._state.step_at(when if announced else min(when, announce_at), self.proceed)
 
-    def _announce(self) -> None:
-        """Switch to the new master before all replicas follow it."""
+    def _announce(self, *, finished: bool) -> None:
+        """Switch to the new master. Unless ``finished``, some replicas have yet to follow it."""
         master = self._master
-        promoted = master.promoted
-        assert promoted is not None
-        self._events.switched(master, master.address, promoted.address)
-        self._topology.switch(master, promoted.address, finished=False)
+        address = master.current
+        self._events.switched(master, master.address, address)
+        if finished:
+            self.switch(address)
+        else:
+            self._topology.switch(master, address, finished=False)
 
     def finish(self) -> None:
-        """Complete the failover (``update_config``): the promoted replica becomes the master."""
-        master = self._master
-        self._events.emit_for(WARNING, "+failover-end", master)
-        if master.promotion is Promotion.ANNOUNCED:
+        """Complete the failover: the promoted replica becomes the master."""
+        self._events.emit_for(WARNING, "+failover-end", self._master)
+        if self._master.promotion is Promotion.ANNOUNCED:
             self._state.clear()
-            return
-        promoted = master.promoted
-        assert promoted is not None
-        self._events.switched(master, master.address, promoted.address)
-        self.switch(promoted.address)
+        else:
+            self._announce(finished=True)
 
     def switch(self, address: Endpoint) -> None:
         """End any failover in progress, and make ``address`` the master."""

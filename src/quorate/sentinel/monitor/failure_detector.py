@@ -22,7 +22,6 @@ from quorate.sentinel.monitor.instances import (
     MASTER_REBOOT,
     S_DOWN,
     SCRIPT_KILL_SENT,
-    SENTINEL,
     SLAVE,
     Instance,
     InstanceLink,
@@ -116,7 +115,7 @@ class SdownDetector:
         ):
             link.drop_commands()
         if (
-            link.users[0].kind != SENTINEL
+            not link.users[0].is_sentinel
             and now - link.last_message_at > HELLOS_MISSED * parameters.publish_period * MILLISECOND
             and link.subscription_age_ms() > parameters.min_link_reconnect_period
         ):
@@ -126,6 +125,5 @@ class SdownDetector:
 def _replicas_lost(master: Master) -> bool:
     """Return whether a reachable replica has lost its link to the master, and none still has one."""
     reachable = [replica for replica in master.replicas.values() if replica.link.usable]
-    return any(each.master_link_down_ms > 0 for each in reachable) and not any(
-        each.master_link_up for each in reachable
-    )
+    lost = any(each.report.link_down_ms > 0 for each in reachable)
+    return lost and not any(each.replica_report.link_up for each in reachable)

@@ -21,7 +21,6 @@ from quorate.sentinel.monitor.instances import (
     O_DOWN,
     S_DOWN,
     SCRIPT_KILL_SENT,
-    SENTINEL,
     Instance,
     InstanceLink,
     RedisReplica,
@@ -108,7 +107,7 @@ class Heartbeat:
         now = self._env.now()
         link.ping_due = min(link.ping_due, now + self._ping_period(link))
         link.hello_due = min(link.hello_due, now + self._parameters.publish_period * MILLISECOND)
-        if link.users[0].kind != SENTINEL:
+        if not link.users[0].is_sentinel:
             link.info_due = min(link.info_due, now + self._info_period(link.users[0]) * MILLISECOND)
         self.arm(link)
 
@@ -120,7 +119,7 @@ class Heartbeat:
         if not link.hello_due:
             link.hello_due = now
         self._send(link, now)
-        if link.users[0].kind == SENTINEL:
+        if link.users[0].is_sentinel:
             link.send(lambda reply: self._detect_quorate(link, reply), "INFO", "server")
         self._listener.link_changed(link)
         self.arm(link)
@@ -162,7 +161,7 @@ class Heartbeat:
             due = min(due, link.retry_at) if due else link.retry_at
         if link.usable:
             regular = min(link.ping_due, link.hello_due)
-            if link.users[0].kind != SENTINEL:
+            if not link.users[0].is_sentinel:
                 regular = min(regular, link.info_due)
             due = min(due, regular) if due else regular
         if not due:
@@ -229,7 +228,7 @@ class Heartbeat:
             link.ping_due = self._env.next_period(self._ping_period(link), link.phase)
             if has_capacity:
                 self._ping(link, now)
-        if link.users[0].kind != SENTINEL and now >= link.info_due:
+        if not link.users[0].is_sentinel and now >= link.info_due:
             link.info_due = now + self._info_period(link.users[0]) * MILLISECOND
             if has_capacity:
                 self.request_info(link.users[0])
@@ -249,7 +248,7 @@ class Heartbeat:
         if isinstance(instance, RedisReplica) and (
             instance.master.flags & (S_DOWN | O_DOWN)
             or instance.master.failover_state != NO_FAILOVER
-            or instance.master_link_down_ms
+            or instance.report.link_down_ms
         ):
             return min(period, INFO_PERIOD_FAST // MILLISECOND)
         return period

@@ -74,15 +74,15 @@ class InfoHandler:
         now = self._env.now()
         instance.info, instance.report = text, info
         instance.info_at, instance.info_sent_at = now, info_sent_at
-        instance.version = info.version
-        instance.replid, instance.offset = info.replid, info.offset
+        instance.replid = info.replid
         instance.branched_from, instance.branched_at = info.replid2 if info.branched_at > 0 else "", info.branched_at
         self._guard.record(instance)
         self._check_reboot(instance, info, now)
         if isinstance(instance, Master):
             self._track_replicas(instance, info)
         elif isinstance(instance, RedisReplica):
-            _update(instance, info, now)
+            if info.role == SLAVE:
+                _record_replica_report(instance, info, now)
             if info.link_up and instance.follows(instance.master.address, self._resolver):
                 instance.attached_at = now
             if info.link_down:
@@ -203,7 +203,7 @@ class InfoHandler:
     def _follows(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
         replica.rejections = 0
-        attached = replica.master_link_up and replica.follows(master.address, self._resolver)
+        attached = replica.replica_report.link_up and replica.follows(master.address, self._resolver)
         if attached or (replica.replid and replica.replid == master.replid):
             replica.following = Following.CONFIRMED
         elif replica.following is Following.NEVER:
@@ -279,16 +279,10 @@ def _doubt_data(replica: RedisReplica) -> None:
         replica.following = Following.UNCONFIRMED
 
 
-def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:
-    replica.master_link_down_ms = info.link_down_ms
-    if info.role != SLAVE:
-        return
-    if (info.master_host, info.master_port) != (replica.master_host, replica.master_port):
-        replica.master_host, replica.master_port = info.master_host, info.master_port
+def _record_replica_report(replica: RedisReplica, info: ParsedInfo, now: int) -> None:
+    before, replica.replica_report = replica.replica_report, info
+    if (info.master_host, info.master_port) != (before.master_host, before.master_port):
         replica.conf_changed_at = now
-    replica.master_link_up = info.link_up
-    replica.priority = info.priority
-    replica.announced = info.announced
 
 
 def _up_for(instance: Instance, now: int) -> int:

@@ -158,16 +158,12 @@ class Instance:
         """The role in the last INFO: ``master`` or ``slave``."""
         self.role_reported_at = now
         """The time since which the instance has reported this role."""
-        self.offset = 0
-        """The replication offset in the last INFO (slave-repl-offset)."""
         self.replid = ""
-        """The replication id of the history that ``offset`` refers to."""
+        """The replication id of the history that ``report.offset`` refers to."""
         self.branched_from = ""
         """The replication id before the last promotion (master_replid2). It is empty if there is none."""
         self.branched_at = 0
         """The first offset of the new history (second_repl_offset)."""
-        self.version = ""
-        """The server name and version from INFO, such as ``redis 7.0.15``."""
 
     @property
     def carries_hellos(self) -> bool:
@@ -213,17 +209,8 @@ class RedisReplica(Instance):
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(SLAVE, f"{address.ip}:{address.port}", address, link, now, master.down_after_ms)
         self.master = master
-        self.announced = True
-        """True if clients are shown this replica (replica-announced)."""
-        self.master_host = ""
-        """The master's host in the last INFO. It is empty if unknown, which replies show as ``?``."""
-        self.master_port = 0
-        self.master_link_up = False
-        """True if master-link-status is ``ok``."""
-        self.master_link_down_ms = 0
-        """The time for which the replication link had been down at the last INFO."""
-        self.priority = 100
-        """The slave-priority. A replica with priority 0 is never promoted."""
+        self.replica_report = NO_REPORT
+        """The last INFO in which the server had the replica role."""
         self.conf_changed_at = now
         """The time since which the replica has reported this master."""
         self.attached_at = now
@@ -266,7 +253,7 @@ class RedisReplica(Instance):
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
-        return resolver.same(address, self.master_host, self.master_port)
+        return resolver.same(address, self.replica_report.master_host, self.replica_report.master_port)
 
     @property
     def is_former_master(self) -> bool:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from quorate.common.address import is_address
-from quorate.common.environment import Connection, Environment, Timer
+from quorate.common.environment import BaseHandler, Connection, Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.debug_parameters import DebugParameters
@@ -83,7 +83,7 @@ class LinkOwner(Protocol[User]):
         """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
 
 
-class LinkConnection(Generic[User]):
+class LinkConnection(BaseHandler, Generic[User]):
     """One connection of a link. Replies arrive in the order of the requests."""
 
     def __init__(self, link: "Link[User]", subscribing: bool) -> None:
@@ -148,12 +148,6 @@ class LinkConnection(Generic[User]):
             else:
                 raise RemoteProtocolError("received a reply while no request was pending")
 
-    def writing_paused(self) -> None:
-        pass
-
-    def writing_resumed(self) -> None:
-        pass
-
     def closed(self, reason: str) -> None:
         self._connection = None
         self._link.closed(self, reason)
@@ -192,7 +186,6 @@ class Link(Generic[User]):
         self.users: list[User] = []
         """The instances that use this link. Only a link to a sentinel has more than one."""
         self.ended = False
-        self.subscribed = False
         now = env.now()
         self.ping_since = now
         """The send time of the oldest PING without a reply, or 0. Its age is last-ping-sent.
@@ -235,9 +228,9 @@ class Link(Generic[User]):
         return 0 if self._commands is None else len(self._commands.waiting)
 
     @property
-    def references(self) -> int:
-        """The number of users (link-refcount)."""
-        return len(self.users)
+    def subscribed(self) -> bool:
+        """True if the server has confirmed the subscription to hellos."""
+        return self._subscription is not None and self._subscription.healthy
 
     # ---- Commands
 
@@ -370,9 +363,13 @@ class Link(Generic[User]):
             self._dial(self._subscription)
 
     def _dial(self, channel: LinkConnection[User]) -> None:
-        user = self.users[0]
-        timeout = min(max(user.down_after_ms * MILLISECOND, LINK_TIMEOUT_MIN), LINK_TIMEOUT_MAX)
-        self._env.connect(user.address.ip, user.address.port, channel, timeout)
+        address = self.users[0].address
+        self._env.connect(address.ip, address.port, channel, self.timeout)
+
+    @property
+    def timeout(self) -> int:
+        """The time that the server has to accept a connection, in nanoseconds."""
+        return min(max(self.users[0].down_after_ms * MILLISECOND, LINK_TIMEOUT_MIN), LINK_TIMEOUT_MAX)
 
     def authenticate(self, channel: LinkConnection[User], subscribing: bool) -> bool:
         """Authenticate and name a new connection. Return False if it is no longer needed."""
@@ -417,7 +414,6 @@ class Link(Generic[User]):
             if reply is not LOST and self._subscription is not None:
                 self._subscription.abort()
             return
-        self.subscribed = True
         if self._subscription is not None:
             self._subscription.healthy = True
         self.last_message_at = self.now()
@@ -439,7 +435,6 @@ class Link(Generic[User]):
                 self.ping_since = self.now()
         elif channel is self._subscription:
             self._subscription = None
-            self.subscribed = False
         else:
             if channel is self._hellos:
                 self._hellos = None

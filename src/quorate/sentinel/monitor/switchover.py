@@ -109,11 +109,13 @@ class Switchover:
         master = self._master
         found = [replica for replica in found if not self._just_replaced(replica)] or found
         attached = [replica for replica in found if self.attached(replica)]
-        connected = [replica for replica in attached if replica.master_link_up]
+        connected = [replica for replica in attached if replica.replica_report.link_up]
         if not connected and not self._coordinated:
             working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
-        same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
+        same_priority = [
+            replica for replica in connected if replica.replica_report.priority == connected[0].replica_report.priority
+        ]
         return min(same_priority, key=lambda one: len(self._incompatible(one)), default=None)
 
     def _just_replaced(self, replica: RedisReplica) -> bool:
@@ -124,13 +126,15 @@ class Switchover:
     def would_undo(self, found: list[RedisReplica]) -> bool:
         """Return whether a working master could hand over only to the server that it has just replaced."""
         others = [replica for replica in found if not self._just_replaced(replica)]
-        ready = any(self.attached(replica) and replica.master_link_up for replica in others)
+        ready = any(self.attached(replica) and replica.replica_report.link_up for replica in others)
         return len(others) < len(found) and not ready and not self._master.flags & S_DOWN
 
     def _incompatible(self, chosen: RedisReplica) -> list[str]:
         others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])
         return [
-            f"{other.address} ({other.version})" for other in others if not can_load_rdb(other.version, chosen.version)
+            f"{other.address} ({other.report.version})"
+            for other in others
+            if not can_load_rdb(other.report.version, chosen.report.version)
         ]
 
     def warn(self, replica: RedisReplica) -> None:
@@ -142,7 +146,7 @@ class Switchover:
                 "full resync; upgrade soon",
                 replica.address,
                 self._master.name,
-                replica.version,
+                replica.report.version,
                 ", ".join(incompatible),
             )
 
@@ -271,16 +275,16 @@ class Switchover:
         # A restarted master counts from zero, under another replication id.
         comparable = replica.replid == master.replid
         fresh = comparable and (master.handover is Handover.FENCED or replica.info_at > master.info_at)
-        drained = not replica.master_link_up and drops_replicas(master.version) and not self._coordinated
+        drained = not replica.replica_report.link_up and drops_replicas(master.report.version) and not self._coordinated
         if demoted and master.role_reported != SLAVE:
             self.give_up("it did not become a replica")
-        elif fresh and demoted and (replica.offset >= master.offset or drained):
+        elif fresh and demoted and (replica.report.offset >= master.report.offset or drained):
             self._promote()
-        elif fresh and not demoted and replica.offset >= master.offset:
+        elif fresh and not demoted and replica.report.offset >= master.report.offset:
             if self._coordinated:
                 self._demote(Handover.FENCED)
             else:
-                self._confirm(master.replid, master.offset)
+                self._confirm(master.replid, master.report.offset)
         elif self._env.now() >= self._deadline():
             self.give_up(f"{replica.address} lags too far behind")
         else:
@@ -291,7 +295,8 @@ class Switchover:
         """Check that nothing was written since ``offset``, because any client can end a pause."""
         master = self._master
         self._info(
-            master, lambda: self._promote() if (master.replid, master.offset) == (replid, offset) else self._pause()
+            master,
+            lambda: self._promote() if (master.replid, master.report.offset) == (replid, offset) else self._pause(),
         )
 
     # ---- Outcomes

@@ -207,17 +207,14 @@ class Topology:
         old_report, master.member_report = master.member_report, NO_REPORT
         if promoted is None:
             master.link = self.heartbeat.new_link()
-            master.runid = master.info = master.version = master.replid = ""
-            master.info_at = master.offset = 0
-            master.report = NO_REPORT
+            master.runid = master.info = ""
+            master.info_at, master.report = 0, NO_REPORT
         else:
-            master.link = promoted.link
-            master.runid, master.version = promoted.runid, promoted.version
+            master.link, master.runid = promoted.link, promoted.runid
             master.info, master.info_at, master.report = promoted.info, promoted.info_at, promoted.report
-            master.offset = promoted.offset
-            master.replid = promoted.replid if promoted.role_reported == MASTER else ""
-        master.branched_from, master.branched_at = "", 0
-        if promoted is not None and master.replid:
+        master.replid, master.branched_from, master.branched_at = "", "", 0
+        if promoted is not None and promoted.role_reported == MASTER and promoted.replid:
+            master.replid = promoted.replid
             master.branched_from, master.branched_at = promoted.branched_from, promoted.branched_at
         master.link.users[:] = [master]
         master.address = address

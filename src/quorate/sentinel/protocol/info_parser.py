@@ -38,6 +38,7 @@ class ParsedInfo:
         self.link_was_up = self.link_down and get("master_link_down_since_seconds") != "-1"
         """True if the server is a replica that has lost a working link."""
         self.priority = parse_number(get("slave_priority", "100"))
+        """A replica with priority 0 is never promoted."""
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """The replication offset."""
         self.history_offset = parse_number(get("master_repl_offset", "0"))
@@ -66,6 +67,7 @@ class ParsedInfo:
         self.has_input = get("total_net_repl_input_bytes") != "0"
         """False only if the server reports that this process has received no replication data."""
         self.announced = get("replica_announced", "1") != "0"
+        """True if clients are shown this replica."""
         self.loading = get("loading", "0") != "0"
         self.async_loading = get("async_loading", "0") != "0"
         """True if a replica loads a snapshot while it serves its old data. It then rejects SLAVEOF too."""
@@ -79,6 +81,7 @@ class ParsedInfo:
         """True if the server's own FAILOVER command is unfinished. The server then rejects SLAVEOF."""
         name = "valkey" if "valkey_version" in fields else "redis"
         self.version = f"{name} {get(f'{name}_version', '')}".strip()
+        """The server's name and version, such as ``redis 7.0.15``."""
 
 
 def parse_number(text: str) -> int:

@@ -15,7 +15,7 @@ _VALKEY = 11
 def can_load_rdb(replica: str, master: str) -> bool:
     """Return whether ``replica`` can load the RDB file of ``master``, or True if either version is unknown.
 
-    Both arguments have the form of ``Instance.version``.
+    Both arguments have the form of ``ParsedInfo.version``.
     """
     reads, writes = _format(replica), _format(master)
     return not reads or not writes or reads >= writes

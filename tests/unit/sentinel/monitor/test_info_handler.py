@@ -16,13 +16,15 @@ def test_record_shows_the_last_info() -> None:
     bench = Bench(1).start()
     server = bench.replicas[0]
     replica = bench.replica(server)
-    assert (replica.master_link_up, replica.announced, replica.branched_from) == (True, True, "")
+    assert (replica.replica_report.link_up, replica.replica_report.announced, replica.branched_from) == (True, True, "")
     bench.report(server, link_up=False, link_down_s=3, priority=7, extra={"replica_announced": 0})
-    assert (replica.info, replica.version, replica.runid) == (server.info().decode(), "redis 7.2.0", server.runid)
-    assert (replica.master_link_up, replica.master_link_down_ms, replica.announced) == (False, 3000, False)
+    info = replica.replica_report
+    assert (replica.info, info.version, replica.runid) == (server.info().decode(), "redis 7.2.0", server.runid)
+    assert (info.link_up, info.link_down_ms, info.announced) == (False, 3000, False)
     server.promote()
     bench.report(server)
-    assert (replica.priority, replica.master_host, replica.branched_from) == (7, "10.0.0.1", HISTORY)
+    info = replica.replica_report
+    assert (info.priority, info.master_host, replica.branched_from) == (7, "10.0.0.1", HISTORY)
 
 
 @pytest.mark.parametrize("protect_data", [False, True])

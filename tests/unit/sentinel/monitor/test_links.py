@@ -24,7 +24,7 @@ def test_each_connection_has_its_name_and_purpose() -> None:
     ]
     assert [text.split()[0] for text in voter.commands()] == ["CLIENT", "PING", "PUBLISH", "INFO"]
     assert (bench.master.flag_names(), bench.sentinel(voter).flag_names()) == (["master"], ["sentinel"])
-    assert (bench.master.link.pending, bench.master.link.references) == (0, 1)
+    assert (bench.master.link.pending, len(bench.master.link.users)) == (0, 1)
 
 
 @pytest.mark.parametrize(

@@ -75,10 +75,10 @@ def test_link_to_a_sentinel_lasts_while_any_master_uses_it() -> None:
     bench = Bench(0, 1)
     bench.add_master("other", bench.server.address)
     link = bench.start().sentinel(bench.voters[0]).link
-    assert link.references == 2
+    assert len(link.users) == 2
     bench.monitor.remove("other", lambda _error: None)
     bench.go()
-    assert (link.references, link.usable, len(bench.voters[0].attempts)) == (1, True, 1)
+    assert (len(link.users), link.usable, len(bench.voters[0].attempts)) == (1, True, 1)
     assert (
         bench.monitor.topology.peer_links() == [link] == [bench.monitor.topology.sentinel_link(bench.voters[0].runid)]
     )
@@ -130,15 +130,16 @@ def test_switch_gives_the_master_the_link_and_the_report_of_the_promoted_replica
     bench.report(new, offset=150, extra={"redis_version": "8.0.0"})
     bench.hello(bench.voters[0], new.address, 1)
     master = bench.master
-    assert (master.runid, master.version, master.info) == (new.runid, "redis 8.0.0", new.info().decode())
-    assert (master.replid, master.offset, master.branched_from, master.branched_at) == (new.replid, 150, HISTORY, 101)
+    assert (master.runid, master.report.version, master.info) == (new.runid, "redis 8.0.0", new.info().decode())
+    assert (master.replid, master.report.offset) == (new.replid, 150)
+    assert (master.branched_from, master.branched_at) == (HISTORY, 101)
     assert bench.flags(new) == set()
     bench.server.follow(new.address)
     for server in (new, other, bench.server):
         server.change(log=[], offset=160)
     bench.go()
     for server in (new, other, bench.server):
-        assert (server.commands()[0], bench.record(server).offset) == ("INFO", 160)
+        assert (server.commands()[0], bench.record(server).report.offset) == ("INFO", 160)
 
 
 @pytest.mark.parametrize("known", [False, True])
@@ -151,7 +152,7 @@ def test_switch_keeps_no_history_of_a_server_that_was_not_seen_as_the_master(kno
     master = bench.master
     assert (master.replid, master.branched_from, master.branched_at) == ("", "", 0)
     if not known:
-        assert (master.runid, master.info, master.info_at, master.offset, master.report.role) == ("", "", 0, 0, "")
+        assert (master.runid, master.info, master.info_at, master.report.role) == ("", "", 0, "")
     bench.go()
     assert (master.runid, bench.replica(bench.server).runid) == (new.runid, bench.server.runid)
 

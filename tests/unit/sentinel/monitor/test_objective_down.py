@@ -78,7 +78,7 @@ def test_odown_refreshes_the_offsets_of_the_replicas() -> None:
     bench.replicas[0].offset, bench.voters[0].leading = 200, 1
     bench.fail_master()
     bench.go()
-    assert bench.replica(bench.replicas[0]).offset == 200
+    assert bench.replica(bench.replicas[0]).report.offset == 200
     assert bench.master.o_down_at > bench.master.s_down_at
 
 

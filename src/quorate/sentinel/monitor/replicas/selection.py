@@ -40,11 +40,11 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
         if not replica.flags & (S_DOWN | O_DOWN)
         and not replica.link.disconnected
         and now - replica.link.last_ok_at <= 5 * parameters.ping_period * MILLISECOND
-        and replica.priority
+        and replica.replica_report.priority
         and replica.info_at
         and now - replica.info_at <= info_age
     ]
-    recent = [replica for replica in usable if replica.master_link_down_ms <= separated_ms]
+    recent = [replica for replica in usable if replica.report.link_down_ms <= separated_ms]
     found = list(filter(has_synced, recent))
     if recent and not found and down and not master.config.protect_data and not master.config.strict:
         loading = any(replica.report.loading for replica in usable)
@@ -57,12 +57,13 @@ def _preference(server: RedisReplica, best: RedisReplica | None = None) -> tuple
     """Return the sort key of a candidate. ``best`` is the best one that has the replica role."""
     following, offset = server.following, 0
     if server.role_reported == SLAVE:
-        offset = server.offset
-    elif best is not None and server.branched_from == best.replid and server.branched_at - 1 > best.offset:
+        offset = server.report.offset
+    elif best is not None and server.branched_from == best.replid and server.branched_at - 1 > best.report.offset:
         following, offset = best.following, server.branched_at - 1
     elif _was_promoted(server) and not _in_stream(best, server.master):
         offset = server.branched_at - 1
-    return following is not Following.CONFIRMED, server.priority, -offset, not server.runid, server.runid.lower()
+    unconfirmed = following is not Following.CONFIRMED
+    return unconfirmed, server.replica_report.priority, -offset, not server.runid, server.runid.lower()
 
 
 def _was_promoted(server: RedisReplica) -> bool:

@@ -16,7 +16,6 @@ from quorate.sentinel.monitor.strict import orders, requirements
 from quorate.sentinel.monitor.strict.orders import Claim, Command, Order
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
-from quorate.sentinel.timings import LINK_TIMEOUT_MAX, LINK_TIMEOUT_MIN
 
 RECONNECT_DELAY = 10 * MILLISECOND
 REFUSED_DELAY = 1 * SECOND
@@ -188,7 +187,7 @@ class Session:
     def maintain(self) -> None:
         """Open a missing connection, and close one that is silent or leads to an outdated address."""
         now, address = self._env.now(), self.instance.address
-        timeout = min(max(self.instance.down_after_ms * MILLISECOND, LINK_TIMEOUT_MIN), LINK_TIMEOUT_MAX)
+        timeout = self._link.timeout
         if self._pipeline is not None:
             silent = self._pipeline.batches and now - self._waiting_since > timeout
             if silent or address.ip != self._ip:
