@@ -11,7 +11,7 @@ from lab.simulation.agents.run import SIMULATION
 from quorate.common.time_units import SECOND
 from quorate.consul import timings
 from quorate.consul.agent import failover
-from quorate.consul.agent.server_pool import ServerPool
+from quorate.consul.agent.server_pool import Round, ServerPool
 from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.syncer import Syncer
 from quorate.consul.endpoints import members
@@ -60,7 +60,7 @@ def _acknowledge_at_once(self: AgentMembership, member: Any, process: str, secre
 
 
 def _keep_the_server(self: ServerPool) -> None:
-    self._widened = True
+    self._round = Round.ALL_SERVERS
     for server in [self.current] if self.current and self.known else list(self._servers.values()):
         self._probe(server)
 

@@ -8,6 +8,7 @@ failed server never costs the agent its ``serfHealth``.
 import json
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Final
 
@@ -42,6 +43,17 @@ LOCAL: Final = ""
 
 Joined = Callable[[str], None]
 """Receives an error text, which is empty on success."""
+
+
+class Round(Enum):
+    """The progress of a round of heartbeats. Each round starts at ``FIRST_SERVER``, and only advances."""
+
+    FIRST_SERVER = auto()
+    """One server has got a heartbeat."""
+    ALL_SERVERS = auto()
+    """That server is missing, slow or has not accepted it, so all servers get heartbeats."""
+    OVER = auto()
+    """A server has accepted a heartbeat, or no round has started yet."""
 
 
 class Server:
@@ -109,10 +121,7 @@ class ServerPool:
         self._servers: dict[str, Server] = {}
         self._timer: Timer | None = None
         self._round_started = 0
-        self._searching = False
-        """True until a server accepts a heartbeat of this round."""
-        self._widened = False
-        """True once all servers have been tried in this round."""
+        self._round = Round.OVER
         self._joining = True
         """True until a server of the agent's cluster has responded since the start."""
         self._rebalance_at = 0
@@ -151,7 +160,7 @@ class ServerPool:
 
     def check(self) -> None:
         """Start a round now, because a request to the current server has failed."""
-        if not self._searching and not self._stopped:
+        if self._round is Round.OVER and not self._stopped:
             self._start_round()
 
     def move(self) -> None:
@@ -184,7 +193,7 @@ class ServerPool:
 
     def _start_round(self) -> None:
         now = self._round_started = self._env.now()
-        self._searching, self._widened = True, False
+        self._round = Round.FIRST_SERVER
         first = self.current
         if self.known and (first is None or now >= self._rebalance_at):
             self._rebalance_at = (
@@ -205,7 +214,7 @@ class ServerPool:
         self._widen()
 
     def _widen(self) -> None:
-        self._widened = True
+        self._round = Round.ALL_SERVERS
         servers = list(self._servers.values())
         self._env.random.shuffle(servers)
         for server in servers:
@@ -256,7 +265,7 @@ class ServerPool:
         if joins and not error and server.address not in (LOCAL, *self._seeds):
             self._seeds.append(server.address)
         self._update_servers()
-        if self._searching and not self._widened and server.probed_at >= self._round_started:
+        if self._round is Round.FIRST_SERVER and server.probed_at >= self._round_started:
             self._widen()
         self._notify()
         for joined in joins:
@@ -308,8 +317,8 @@ class ServerPool:
             if self.current in (None, server):
                 self._choose(server, healthy=False)
             return
-        if self._searching or not self.healthy:
-            self._searching, self._hedge_delay = False, timings.HEDGE_DELAY
+        if self._round is not Round.OVER or not self.healthy:
+            self._round, self._hedge_delay = Round.OVER, timings.HEDGE_DELAY
             self._choose(server, healthy=True)
             self._schedule(max(self._round_started, server.probed_at) + timings.HEARTBEAT_INTERVAL, self._start_round)
         if server is self.current:
