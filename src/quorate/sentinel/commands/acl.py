@@ -4,7 +4,7 @@ from logging import getLogger
 
 from quorate.errors import StorageError
 from quorate.sentinel.commands.replies import client_line
-from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value, parse_integer
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value, parse_integer, to_text
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User
 from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, find
 from quorate.sentinel.server.connection import Client
@@ -34,16 +34,12 @@ _NO_ACL_FILE = ReplyError(
 )
 
 
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
-
-
 def log_in(client: Client, name: bytes, password: bytes) -> None:
     """Authenticate the client. Raises CommandError."""
     users = client.server.users
-    username = _text(name)
+    username = to_text(name)
     if users.authenticate(username, password) is None:
-        users.log_denial("auth", _text(client.request[0]), username, client_line(client), client.server.env.now())
+        users.log_denial("auth", to_text(client.request[0]), username, client_line(client), client.server.env.now())
         raise CommandError(WRONG_PASSWORD)
     client.username = username
     client.authenticated = True
@@ -68,14 +64,14 @@ def cat(client: Client, arguments: list[bytes]) -> CommandResult:
         return [category.encode() for category in CATEGORIES]
     if len(arguments) > 1:
         return subcommand_error(client.request)
-    category = _text(arguments[0])
+    category = to_text(arguments[0])
     if category.lower() not in CATEGORIES:
         return ReplyError(f"ERR Unknown category '{category}'")
     return [name.encode() for name, one in ALL.items() if one.listed and category.lower() in one.categories]
 
 
 def delete_user(client: Client, arguments: list[bytes]) -> CommandResult:
-    names = list(map(_text, arguments))
+    names = list(map(to_text, arguments))
     if DEFAULT in names:
         return ReplyError("ERR The 'default' user cannot be removed")
     removed = sum(map(client.server.users.remove, names))
@@ -84,7 +80,7 @@ def delete_user(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def set_user(client: Client, arguments: list[bytes]) -> CommandResult:
-    name, *rules = map(_text, arguments)
+    name, *rules = map(to_text, arguments)
     if set(name) & set(" \t\n\r\v\f\0"):
         return ReplyError("ERR Usernames can't contain spaces or null characters")
     try:
@@ -96,7 +92,7 @@ def set_user(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def get_user(client: Client, arguments: list[bytes]) -> CommandResult:
-    user = client.server.users.by_name.get(_text(arguments[0]))
+    user = client.server.users.by_name.get(to_text(arguments[0]))
     return None if user is None else user.describe()
 
 
@@ -148,7 +144,7 @@ def show_log(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def dry_run(client: Client, arguments: list[bytes]) -> CommandResult:
-    name = _text(arguments[0])
+    name = to_text(arguments[0])
     user: User | None = client.server.users.by_name.get(name)
     if user is None:
         return ReplyError(f"ERR User '{name}' not found")
@@ -156,7 +152,7 @@ def dry_run(client: Client, arguments: list[bytes]) -> CommandResult:
     if isinstance(found, ReplyError):
         if "wrong number" in found:
             return found
-        return ReplyError(f"ERR Command '{_text(arguments[1])}' not found")
+        return ReplyError(f"ERR Command '{to_text(arguments[1])}' not found")
     denial = user.denial(*found)
     if denial is None:
         return "OK"

@@ -2,13 +2,9 @@
 
 from quorate.sentinel.commands.sentinel import named_master
 from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value, to_text
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import CommandResult, DeferredReply
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 def _bulks(texts: list[str]) -> list[Value]:
@@ -27,7 +23,7 @@ def paxos(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(words) % 2:
         return ReplyError("ERR wrong number of arguments for 'sentinel|paxos' command")
     return client.server.monitor.agreements.receive(
-        _text(sender), zip(map(_text, words[::2]), words[1::2], strict=True)
+        to_text(sender), zip(map(to_text, words[::2]), words[1::2], strict=True)
     )
 
 

@@ -2,9 +2,10 @@
 
 from collections.abc import Callable
 
+from quorate.common.address import join_host_port
 from quorate.sentinel.commands import tracking
-from quorate.sentinel.commands.replies import client_line, format_address
-from quorate.sentinel.protocol.resp import ReplyError, Value, Verbatim, parse_integer
+from quorate.sentinel.commands.replies import client_line
+from quorate.sentinel.protocol.resp import ReplyError, Value, Verbatim, parse_integer, to_text
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import (
@@ -19,10 +20,6 @@ from quorate.sentinel.server.responses import (
 )
 
 Filter = Callable[[Client], bool]
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 def _lines(found: list[Client]) -> CommandResult:
@@ -54,9 +51,9 @@ def set_name(client: Client, arguments: list[bytes]) -> CommandResult:
 def set_info(client: Client, arguments: list[bytes]) -> CommandResult:
     attribute = arguments[0].lower()
     if attribute not in (b"lib-name", b"lib-ver"):
-        return ReplyError(f"ERR Unrecognized option '{_text(arguments[0])}'")
+        return ReplyError(f"ERR Unrecognized option '{to_text(arguments[0])}'")
     if not _printable(arguments[1]):
-        return ReplyError(f"ERR {_text(attribute)} cannot contain spaces, newlines or special characters.")
+        return ReplyError(f"ERR {to_text(attribute)} cannot contain spaces, newlines or special characters.")
     client.library[attribute] = arguments[1]
     return "OK"
 
@@ -96,9 +93,9 @@ def _kind(client: Client) -> str:
 
 
 def _of_kind(word: bytes) -> Filter | ReplyError:
-    kind = _text(word).lower()
+    kind = to_text(word).lower()
     if kind not in ("normal", "master", "primary", "slave", "replica", "pubsub"):
-        return ReplyError(f"ERR Unknown client type '{_text(word)}'")
+        return ReplyError(f"ERR Unknown client type '{to_text(word)}'")
     return lambda client: _kind(client) == kind
 
 
@@ -126,7 +123,7 @@ def kill(client: Client, arguments: list[bytes]) -> CommandResult:
     connected = list(client.server.connected.values())
     if len(arguments) == 1:
         for one in connected:
-            if format_address(*one.address) == _text(arguments[0]):
+            if join_host_port(*one.address) == to_text(arguments[0]):
                 one.kill()
                 return "OK"
         return ReplyError("ERR No such client")
@@ -151,7 +148,7 @@ def kill(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def _filter(client: Client, option: bytes, value: bytes) -> Filter | ReplyError:
-    text = _text(value)
+    text = to_text(value)
     if option == b"id":
         number = parse_integer(value)
         if number is None or number < 1:
@@ -160,9 +157,9 @@ def _filter(client: Client, option: bytes, value: bytes) -> Filter | ReplyError:
     if option == b"type":
         return _of_kind(value)
     if option == b"addr":
-        return lambda one: format_address(*one.address) == text
+        return lambda one: join_host_port(*one.address) == text
     if option == b"laddr":
-        return lambda one: format_address(*one.local) == text
+        return lambda one: join_host_port(*one.local) == text
     if option == b"user":
         if text not in client.server.users.by_name:
             return ReplyError(f"ERR No such user '{text}'")

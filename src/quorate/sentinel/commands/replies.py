@@ -3,6 +3,7 @@
 The fields and their order are those of Redis Sentinel, because some clients count them.
 """
 
+from quorate.common.address import join_host_port
 from quorate.common.time_units import SECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.instances import (
@@ -14,17 +15,13 @@ from quorate.sentinel.monitor.instances import (
     age_ms,
 )
 from quorate.sentinel.monitor.resolver import Endpoint
-from quorate.sentinel.protocol.resp import Value
+from quorate.sentinel.protocol.resp import Value, to_bulk
 from quorate.sentinel.server.connection import Client
-
-
-def _bulk(text: str | int) -> bytes:
-    return str(text).encode("utf-8", "surrogateescape")
 
 
 def address(endpoint: Endpoint, config: SentinelConfig) -> list[Value]:
     """Return the host and port that clients connect to."""
-    return [_bulk(endpoint.announced_host(config)), _bulk(endpoint.port)]
+    return [to_bulk(endpoint.announced_host(config)), to_bulk(endpoint.port)]
 
 
 def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Value]:
@@ -67,7 +64,7 @@ def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Val
             "voted-leader": one.leader or "?",
             "voted-leader-epoch": one.leader_epoch,
         }
-    return {name.encode(): _bulk(value) for name, value in fields.items()}
+    return {name.encode(): to_bulk(value) for name, value in fields.items()}
 
 
 def _master(master: Master) -> dict[str, str | int]:
@@ -100,11 +97,6 @@ def _replica(replica: RedisReplica) -> dict[str, str | int]:
     }
 
 
-def format_address(host: str, port: int) -> str:
-    """Return ``host:port``, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def client_line(client: Client) -> str:
     """Return a client's line for CLIENT LIST. The fields for Redis's internal buffer parts are 0."""
     now = client.server.env.now()
@@ -116,8 +108,8 @@ def client_line(client: Client) -> str:
     flags += "e" * client.no_evict
     fields: dict[str, str | int] = {
         "id": client.id,
-        "addr": format_address(*client.address),
-        "laddr": format_address(*client.local),
+        "addr": join_host_port(*client.address),
+        "laddr": join_host_port(*client.local),
         "fd": -1,
         "name": client.name.decode("utf-8", "surrogateescape"),
         "age": (now - client.connected_at) // SECOND,

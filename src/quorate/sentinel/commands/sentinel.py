@@ -10,7 +10,7 @@ from quorate.sentinel.monitor.health import NO_LEADER, NO_QUORUM, quorum_blocker
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.monitor.monitor import NOT_STRICT
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
-from quorate.sentinel.protocol.resp import NULL_ARRAY, CommandError, ReplyError, Value, parse_integer
+from quorate.sentinel.protocol.resp import NULL_ARRAY, CommandError, ReplyError, Value, parse_integer, to_bulk, to_text
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, DeferredReply
@@ -23,17 +23,9 @@ _CONFIG_USAGE = ReplyError(
 )
 
 
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
-
-
-def _bulk(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
-
-
 def named_master(client: Client, name: bytes) -> Master:
     """Return the master that a command names. Raise CommandError if it is unknown."""
-    found = client.server.monitor.masters.get(_text(name))
+    found = client.server.monitor.masters.get(to_text(name))
     if found is None:
         raise CommandError("ERR No such master with that name")
     return found
@@ -66,12 +58,12 @@ def sentinels(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def master_address(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = client.server.monitor.master_address(_text(arguments[0]))
+    found = client.server.monitor.master_address(to_text(arguments[0]))
     return NULL_ARRAY if found is None else replies.address(found, client.server.config)
 
 
 def my_id(client: Client, arguments: list[bytes]) -> CommandResult:
-    return _bulk(client.server.config.my_id)
+    return to_bulk(client.server.config.my_id)
 
 
 def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -79,11 +71,11 @@ def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
     now = client.server.env.now()
     cached: list[Value] = []
     for name in dict.fromkeys(arguments):
-        found = client.server.monitor.masters.get(_text(name))
+        found = client.server.monitor.masters.get(to_text(name))
         if found is not None:
             instances: list[Instance] = [found, *found.replicas.values()]
             known: list[Value] = [
-                [age_ms(now, one.info_at), _bulk(one.info) if one.info else None] for one in instances
+                [age_ms(now, one.info_at), to_bulk(one.info) if one.info else None] for one in instances
             ]
             cached += [name, known]
     return cached
@@ -117,12 +109,12 @@ def pending_scripts(client: Client, arguments: list[bytes]) -> CommandResult:
     return (
         []
         if scripts is None
-        else [{_bulk(name): _shown(value) for name, value in job.items()} for job in scripts.pending()]
+        else [{to_bulk(name): _shown(value) for name, value in job.items()} for job in scripts.pending()]
     )
 
 
 def _shown(value: object) -> Value:
-    return [_bulk(word) for word in value] if isinstance(value, list) else _bulk(str(value))
+    return [to_bulk(word) for word in value] if isinstance(value, list) else to_bulk(value)
 
 
 def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -133,9 +125,9 @@ def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
     deferred = DeferredReply()
 
     def on_reply(down: int, leader: str, leader_epoch: int) -> None:
-        deferred([int(down), _bulk(leader), leader_epoch])
+        deferred([int(down), to_bulk(leader), leader_epoch])
 
-    client.server.monitor.is_master_down(_text(arguments[0]), port, epoch, _text(arguments[3]), on_reply)
+    client.server.monitor.is_master_down(to_text(arguments[0]), port, epoch, to_text(arguments[3]), on_reply)
     return deferred
 
 
@@ -163,7 +155,7 @@ def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
     if votes <= 0:
         return ReplyError("ERR Quorum must be 1 or greater.")
     deferred = DeferredReply()
-    client.server.monitor.monitor(_text(name), _text(host), number, votes, deferred.outcome)
+    client.server.monitor.monitor(to_text(name), to_text(host), number, votes, deferred.outcome)
     return deferred
 
 
@@ -176,7 +168,7 @@ def remove(client: Client, arguments: list[bytes]) -> CommandResult:
 
 def reset(client: Client, arguments: list[bytes]) -> CommandResult:
     deferred = DeferredReply()
-    client.server.monitor.reset(_text(arguments[0]), deferred)
+    client.server.monitor.reset(to_text(arguments[0]), deferred)
     return deferred
 
 
@@ -184,7 +176,7 @@ def set_options(client: Client, arguments: list[bytes]) -> CommandResult:
     found = named_master(client, arguments[0])
     _check_characters(arguments, "SET")
     deferred = DeferredReply()
-    options = [_text(word) for word in arguments[1:]]
+    options = [to_text(word) for word in arguments[1:]]
     sentinel_set.set_options(client.server.monitor, found, options, deferred.outcome)
     return deferred
 
@@ -217,7 +209,7 @@ def recover(client: Client, arguments: list[bytes]) -> CommandResult:
     if strict is None:
         return NOT_STRICT
     deferred = DeferredReply()
-    strict.recover(_text(arguments[1]), port, not _is_sentinel(client), deferred.outcome)
+    strict.recover(to_text(arguments[1]), port, not _is_sentinel(client), deferred.outcome)
     return deferred
 
 
@@ -226,7 +218,7 @@ def add_replica(client: Client, arguments: list[bytes]) -> CommandResult:
     if port is None or not 0 < port <= 65535:
         return ReplyError("ERR Invalid port")
     deferred = DeferredReply()
-    client.server.monitor.add_replica(found, _text(arguments[1]), port, deferred.outcome)
+    client.server.monitor.add_replica(found, to_text(arguments[1]), port, deferred.outcome)
     return deferred
 
 
@@ -237,10 +229,10 @@ def flush_config(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def config(client: Client, arguments: list[bytes]) -> CommandResult:
-    action, *words = map(_text, arguments)
+    action, *words = map(to_text, arguments)
     if action.lower() == "get" and words:
         found = sentinel_set.config_get(client.server.monitor, words)
-        return {_bulk(name): _bulk(value) for name, value in found.items()}
+        return {to_bulk(name): to_bulk(value) for name, value in found.items()}
     if action.lower() == "set" and len(words) >= 2:
         _check_characters(arguments, "CONFIG SET")
         deferred = DeferredReply()
@@ -251,18 +243,18 @@ def config(client: Client, arguments: list[bytes]) -> CommandResult:
 
 def debug(client: Client, arguments: list[bytes]) -> CommandResult:
     if not arguments:
-        parameters = client.server.monitor.debug_parameters()
-        return {_bulk(name): b"%d" % value for name, value in parameters.items()}
-    client.server.monitor.set_debug_parameters([_text(word) for word in arguments])
+        parameters = client.server.monitor.parameters.as_dict()
+        return {to_bulk(name): b"%d" % value for name, value in parameters.items()}
+    client.server.monitor.set_debug_parameters([to_text(word) for word in arguments])
     return "OK"
 
 
 def simulate_failure(client: Client, arguments: list[bytes]) -> CommandResult:
     client.server.monitor.simulated_failure.flags = 0
     for word in arguments:
-        name = _text(word).lower()
+        name = to_text(word).lower()
         if name == "help":
-            return [_bulk(failure_name) for failure_name in _FAILURES]
+            return [to_bulk(failure_name) for failure_name in _FAILURES]
         if name not in _FAILURES:
             return ReplyError("ERR Unknown failure simulation specified")
         client.server.monitor.simulated_failure.flags |= _FAILURES[name]

@@ -4,14 +4,10 @@ from quorate.sentinel.commands.acl import log_in
 from quorate.sentinel.commands.client import set_name
 from quorate.sentinel.commands.info import VERSION, info_text
 from quorate.sentinel.protocol.glob import GlobPattern
-from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer
+from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer, to_text
 from quorate.sentinel.server.command_table import ALL, COMMANDS, Command, find
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import SYNTAX_ERROR, CommandResult, MultipleReplies
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 def ping(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -42,7 +38,7 @@ def hello(client: Client, arguments: list[bytes]) -> CommandResult:
             name = arguments[at + 1]
             at += 2
         else:
-            return ReplyError(f"ERR Syntax error in HELLO option '{_text(arguments[at])}'")
+            return ReplyError(f"ERR Syntax error in HELLO option '{to_text(arguments[at])}'")
     if not client.authenticated and not client.server.users.open:
         return ReplyError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> "
@@ -65,7 +61,7 @@ def hello(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def info(client: Client, arguments: list[bytes]) -> CommandResult:
-    text = info_text(client.server, [_text(section).lower() for section in arguments])
+    text = info_text(client.server, [to_text(section).lower() for section in arguments])
     return text.encode("utf-8", "surrogateescape")
 
 
@@ -103,12 +99,12 @@ def count(client: Client, arguments: list[bytes]) -> CommandResult:
 def command_info(client: Client, names: list[bytes]) -> CommandResult:
     if not names:
         return all_commands(client, names)
-    return [None if (found := ALL.get(_text(name).lower())) is None else found.info() for name in names]
+    return [None if (found := ALL.get(to_text(name).lower())) is None else found.info() for name in names]
 
 
 def command_docs(client: Client, names: list[bytes]) -> CommandResult:
     if names:
-        found = [command for name in names if (command := ALL.get(_text(name).lower())) is not None]
+        found = [command for name in names if (command := ALL.get(to_text(name).lower())) is not None]
     else:
         found = _listed()
     return {command.name.encode(): command.docs() for command in found}
@@ -123,7 +119,7 @@ def command_list(client: Client, arguments: list[bytes]) -> CommandResult:
         if kind == b"module":
             commands = []
         elif kind == b"aclcat":
-            commands = [command for command in commands if _text(value).lower() in command.categories]
+            commands = [command for command in commands if to_text(value).lower() in command.categories]
         elif kind == b"pattern":
             pattern = GlobPattern(value, ignore_case=True)
             commands = [command for command in commands if pattern.matches(command.name.encode())]

@@ -4,13 +4,9 @@ Clients with a client-side cache enable tracking on every connection, even to a 
 are therefore only validated as in Redis, and stored for CLIENT TRACKINGINFO, CACHING and GETREDIR.
 """
 
-from quorate.sentinel.protocol.resp import CommandError, ReplyError, RespSet, Value, parse_integer
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, RespSet, Value, parse_integer, to_text
 from quorate.sentinel.server.connection import Client, Tracking
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, CommandResult
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
 
 
 def track(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -76,8 +72,8 @@ def _check_conflicts(tracking: Tracking, before: Tracking | None) -> None:
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
                     raise CommandError(
-                        f"ERR Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a "
-                        "single client must not overlap."
+                        f"ERR Prefix '{to_text(prefix)}' overlaps with {kind} prefix '{to_text(other)}'. Prefixes for "
+                        "a single client must not overlap."
                     )
 
 

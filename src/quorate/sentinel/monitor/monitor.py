@@ -177,10 +177,6 @@ class Monitor:
         """Return whether a failover is possible now, and the state of the servers."""
         return assess(master, self._services, self.strict(master))
 
-    def debug_parameters(self) -> dict[str, int]:
-        """Return the timers of SENTINEL DEBUG by upper-case name, in Redis Sentinel's order."""
-        return self.parameters.as_dict()
-
     # ---- Actions
 
     def set_debug_parameters(self, arguments: Sequence[str]) -> None:

@@ -5,7 +5,7 @@ enters SDOWN for lack of a connection, and another failover can follow at once. 
 replies about the old master.
 """
 
-from quorate.common.address import is_address
+from quorate.common.address import is_address, join_host_port
 from quorate.sentinel.config.model import MasterConfig
 from quorate.sentinel.monitor.events import NOTICE, WARNING, master_of
 from quorate.sentinel.monitor.heartbeat import Heartbeat
@@ -164,8 +164,7 @@ class Topology:
 
     def _attach_replica(self, master: Master, address: Endpoint, link: InstanceLink) -> RedisReplica:
         replica = RedisReplica(master, address, link, self._env.now())
-        host = address.announced_host(self._config)
-        replica.name = f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
+        replica.name = join_host_port(address.announced_host(self._config), address.port)
         link.users[:] = [replica]
         master.replicas[replica.name] = replica
         return replica

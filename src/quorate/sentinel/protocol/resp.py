@@ -158,6 +158,16 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
 # ---- Parsing
 
 
+def to_text(word: bytes) -> str:
+    """Decode an argument or a bulk string. ``to_bulk`` restores any bytes that are not UTF-8."""
+    return word.decode("utf-8", "surrogateescape")
+
+
+def to_bulk(value: object) -> bytes:
+    """Return the bulk string of a text or a number."""
+    return str(value).encode("utf-8", "surrogateescape")
+
+
 def parse_integer(text: bytes) -> int | None:
     """Parse a 64-bit integer as Redis does: no plus sign, spaces or leading zeros. Return None if it is invalid."""
     number = _SHORT_INTEGERS.get(text)

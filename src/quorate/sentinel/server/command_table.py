@@ -7,7 +7,7 @@ complexities and summaries are our own text.
 
 import re
 
-from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value
+from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value, to_text
 
 _CATEGORY_NAMES = (
     "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast slow "
@@ -447,28 +447,24 @@ _SHOWN_MAX = 128
 
 def find(request: list[bytes]) -> tuple[Command, list[bytes]] | ReplyError:
     """Return the command of a request and its arguments, or the error reply."""
-    name = _text(request[0])
+    name = to_text(request[0])
     command = COMMANDS.get(name.lower())
     if command is None:
         shown = ""
         for argument in request[1:]:
             if len(shown) >= _SHOWN_MAX:
                 break
-            shown += f"'{_text(argument)[: _SHOWN_MAX - len(shown)]}' "
+            shown += f"'{to_text(argument)[: _SHOWN_MAX - len(shown)]}' "
         return ReplyError(f"ERR unknown command '{name[:_SHOWN_MAX]}', with args beginning with: {shown}")
     arguments = request[1:]
     if command.subcommands and arguments:
-        sub = command.subcommands.get(_text(arguments[0]).lower())
+        sub = command.subcommands.get(to_text(arguments[0]).lower())
         if sub is None:
             return ReplyError(
-                f"ERR unknown subcommand '{_text(arguments[0])[:_SHOWN_MAX]}'. Try {command.name.upper()} HELP."
+                f"ERR unknown subcommand '{to_text(arguments[0])[:_SHOWN_MAX]}'. Try {command.name.upper()} HELP."
             )
         command = sub
         arguments = arguments[1:]
     if not command.takes(len(request)):
         return ReplyError(f"ERR wrong number of arguments for '{command.name}' command")
     return command, arguments
-
-
-def _text(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")

@@ -233,7 +233,7 @@ def test_shorter_period_applies_at_once(timer: str, command: str) -> None:
     bench.monitor.set_debug_parameters([f"{timer}-period", "30"])
     bench.go(65)
     assert bench.server.intervals(command) == [32, 30]
-    assert bench.monitor.debug_parameters()[f"{timer.upper()}-PERIOD"] == 30
+    assert bench.monitor.parameters.as_dict()[f"{timer.upper()}-PERIOD"] == 30
 
 
 def test_shorter_down_after_applies_at_once() -> None:
