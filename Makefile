@@ -34,6 +34,8 @@ COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul regis
 	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
 # CI runs the fast ones, and those of the compiled disk code. `make soak` runs all.
 COMPILED_SLICE := not slow or test_log_recovery or test_deletions
+# The modules of the standard library whose contents differ on macOS.
+SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
 RECORDED_TESTS := tests/compat tests/integration
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
@@ -147,7 +149,8 @@ lint: $(VENV)/lint.stamp
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/conventions.py
 	$(BIN)/mypy
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin src
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin --follow-imports silent \
+		$$(grep -rlE --include '*.py' '^ *(import|from) ($(SYSTEM_MODULES))\b' src)
 
 docs: $(VENV)/docs.stamp
 	$(BIN)/python -m mkdocs build --strict
