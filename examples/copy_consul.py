@@ -106,7 +106,7 @@ def import_acls(saved: Entry) -> None:
         elif token["SecretID"] in secrets:
             continue
         elif token.get("Rules"):
-            call("acl/create", {"ID": token["SecretID"], "Name": token.get("Description", ""), "Rules": token["Rules"]})
+            print(f"skipped the token {token['AccessorID']}: it has legacy rules, expected policies", file=sys.stderr)
         else:
             call("acl/token", portable(token))
 
