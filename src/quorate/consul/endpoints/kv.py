@@ -16,7 +16,6 @@ from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.kv.protocol.results import Result
-from quorate.kv.protocol.validation import overlaps_decisions
 from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))
@@ -69,8 +68,8 @@ class KvEndpoint:
         service = self._backend.service
         machine = service.machine
         item = machine.store.current.get(key)
-        if (hidden := key.startswith(commands.RESERVED)) or item is None:
-            index = 1 if hidden else max(machine.store.absent_since(key), 1)
+        if item is None:
+            index = max(machine.store.absent_since(key), 1)
             return index, lambda: Response(404, b"", headers=headers(index, service.leaderless_ms))
         if raw:
             return item.modified, lambda: Response(
@@ -94,15 +93,13 @@ class KvEndpoint:
         service = self._backend.service
         store = service.machine.store
         items, _ = store.range(start, end, store.revision, 0)
-        if overlaps_decisions(start, end):
-            items = [item for item in items if not item.key.startswith(commands.RESERVED)]
         empty[0] = not items
         found = [item for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
         total = len(items)
         if items:
-            index = store.last_change(start, end, max(item.modified for item in items), commands.RESERVED)
+            index = store.last_change(start, end, max(item.modified for item in items))
         else:
-            index = store.last_change(b"", b"", 1, commands.RESERVED)
+            index = store.last_change(b"", b"", 1)
         leaderless_ms = service.leaderless_ms
 
         def make() -> bytes:

@@ -128,7 +128,7 @@ def check_command(kind: int, body: bytes) -> None:
     except RemoteProtocolError as error:
         raise HttpError(400, str(error)) from None
     if any(key.startswith(commands.RESERVED) for key in keys):
-        reason = f"keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions"
+        reason = f"keys that begin with {commands.RESERVED.decode()} are reserved by the store"
         raise HttpError(403, f"Permission denied: {reason}")
 
 

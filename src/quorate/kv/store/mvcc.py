@@ -216,8 +216,8 @@ class MvccStore:
                 return item
         return None
 
-    def last_change(self, start: bytes, end: bytes, lowest: int, hidden: bytes) -> int:
-        """Return the revision of the range's latest change or deletion, without the keys that begin with ``hidden``.
+    def last_change(self, start: bytes, end: bytes, lowest: int) -> int:
+        """Return the revision of the range's latest change or deletion.
 
         The result is at least ``lowest``. It is also at least ``compacted``, because compaction drops tombstones.
         """
@@ -225,7 +225,7 @@ class MvccStore:
         for item in reversed(self._changes):
             if item.modified <= lowest:
                 break
-            if start <= item.key and (not end or item.key < end) and not item.key.startswith(hidden):
+            if start <= item.key and (not end or item.key < end):
                 return item.modified
         return lowest
 

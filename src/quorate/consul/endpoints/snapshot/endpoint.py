@@ -23,10 +23,10 @@ from quorate.consul.kv.backend import Callback, KvBackend, result_of
 from quorate.consul.rpc.agent_membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
 from quorate.consul.rpc.protocol import AGENT
 from quorate.kv.protocol import commands, wire
-from quorate.kv.protocol.commands import RESERVED, STAGED_ITEM, STAGED_LEASE, STAGED_ROW
+from quorate.kv.protocol.commands import STAGED_ITEM, STAGED_LEASE, STAGED_ROW
 from quorate.kv.protocol.items import pack_item, unpack_item
 from quorate.kv.protocol.results import Result
-from quorate.kv.protocol.rows import lease_row, pack_row, unpack_row
+from quorate.kv.protocol.rows import pack_row, unpack_row
 from quorate.kv.store.backup import SKIPPED
 from quorate.kv.store.tables import table_of
 from quorate.net.http.message import Pending, Request, Response
@@ -105,17 +105,14 @@ class SnapshotEndpoint:
     def _save(self) -> _Steps[Response]:
         machine = self._service.machine
         revision, items, rows = machine.store.revision, list(machine.store.current.values()), machine.tables.rows.copy()
-        sessions = [one for one in machine.leases.values() if lease_row(one.id) in rows]
+        sessions = list(machine.leases.values())
 
         def records() -> Iterator[bytes]:
             for one in sessions:
                 yield STAGED_LEASE + commands.grant_lease_body(
                     one.id, one.ttl_ms, one.behaviour, one.lock_delay_ms, one.meta
                 )
-            # A key that was put with a lease belongs to a running client of the store's own protocol.
-            yield from (
-                STAGED_ITEM + pack_item(one) for one in items if not (one.lease or one.key.startswith(RESERVED))
-            )
+            yield from (STAGED_ITEM + pack_item(one) for one in items)
             yield from (STAGED_ROW + pack_row(*one) for one in rows.items() if table_of(one[0]) not in _NOT_SAVED)
 
         file = yield from archive.write(revision, records, self._store.env.wall_ms())

@@ -220,7 +220,6 @@ def _results(
             entries += [
                 (operation.position, {"KV": item_json(item, machine.leases, value=operation.verb.startswith("get"))})
                 for item in items
-                if (not authorizer.restricted or authorizer.allows("key", key_name(item.key)))
-                and not item.key.startswith(commands.RESERVED)
+                if not authorizer.restricted or authorizer.allows("key", key_name(item.key))
             ]
     return entries
