@@ -308,10 +308,10 @@ class Cluster:
 
     def add_tokens(self, rules: dict[str, str]) -> Self:
         """Create a token for each secret in ``rules``."""
-        errors: list[str] = []
+        errors: list[str | None] = []
         self.leader.run(lambda: self.leader.registry.transact(partial(put_tokens, rules), errors.append))
         self.world.until(lambda: bool(errors))
-        assert errors == [""]
+        assert errors == [None]
         return self
 
     def server_of(self, agent: Agent) -> Server:

@@ -107,7 +107,7 @@ class Heartbeats:
         world, registry, instance = self._world, process.registry, sender.instance
         promised, is_new = sender.promised, not sender.registered
 
-        def done(error: str) -> None:
+        def done(error: str | None) -> None:
             sender.registered = error != UNKNOWN and (sender.registered or not error)
             if world.options["restores"]:
                 return

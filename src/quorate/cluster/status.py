@@ -14,8 +14,8 @@ from quorate.cluster.services import StatusProbe
 
 MAX_REPLY_BYTES = 1 << 20
 
-ProbeCallback = Callable[[bytes, str], None]
-"""Called once with the response and "", or with ``b""`` and the reason for the failure."""
+ProbeCallback = Callable[[bytes, str | None], None]
+"""Called once with the response and None, or with ``b""`` and the reason for the failure."""
 
 
 class PendingProbe:
@@ -189,4 +189,4 @@ class Prober:
     def finish(self, pending_probe: PendingProbe, response: bytes, reason: str) -> None:
         self._drop_socket(pending_probe)
         self._pending.remove(pending_probe)
-        pending_probe.callback(response, "" if response else reason)
+        pending_probe.callback(response, None if response else reason)

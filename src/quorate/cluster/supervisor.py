@@ -276,7 +276,7 @@ class Supervisor:
         # Do not probe again while this probe is in flight.
         child.probe_at = time.monotonic() + SILENT_AFTER / SECOND
 
-        def on_response(response: bytes, _: str) -> None:
+        def on_response(response: bytes, _: str | None) -> None:
             if child.process is not process:
                 return
             now = time.monotonic()

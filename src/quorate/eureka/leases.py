@@ -83,7 +83,7 @@ class Leases:
     def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
         """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""
 
-        def renewed(instance: Instance, error: str) -> None:
+        def renewed(instance: Instance, error: str | None) -> None:
             if error:
                 callback(_outcome(error))
             elif (
@@ -126,7 +126,7 @@ class Leases:
         self._write(app, id, lambda key, done: self._registry.change(key, edit, done), callback)
 
     def _write(self, app: str, id: str, write: Callable[[Key, Done], None], callback: LeaseCallback) -> None:
-        def done(error: str) -> None:
+        def done(error: str | None) -> None:
             if error == ABSENT:
                 # The instance may have moved to another node.
                 self._write(app, id, write, callback)
@@ -140,9 +140,9 @@ class Leases:
             write(instance.key, done)
 
 
-def _outcome(error: str) -> LeaseResult:
-    if error not in ("", ABSENT, UNREACHABLE):
+def _outcome(error: str | None) -> LeaseResult:
+    if error not in (None, ABSENT, UNREACHABLE):
         log.debug("a Eureka request failed: %s", error)
     return LeaseResult(
-        {"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE, OUTCOME_UNKNOWN: UNAVAILABLE}.get(error, FAILED)
+        {None: OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE, OUTCOME_UNKNOWN: UNAVAILABLE}.get(error, FAILED)
     )

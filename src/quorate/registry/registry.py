@@ -1,6 +1,6 @@
 """The registry's interface for the Consul and Eureka APIs: read from ``catalog``, and write through the methods.
 
-Every change is one entry in the log of the store. ``done`` is called once. It receives an empty string
+Every change is one entry in the log of the store. ``done`` is called once. It receives None
 when the change is committed and visible in this member's catalog, and otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another
 error text. A caller that looks at ``catalog`` to decide what to change must pass ``barrier`` first.
 """
@@ -40,7 +40,7 @@ It may be called more than once, and may raise EditRejectedError.
 """
 
 
-def _ignore(_: str) -> None:
+def _ignore(_: str | None) -> None:
     """Ignore a failed write. The next leader tries again."""
 
 

@@ -56,7 +56,7 @@ def test_concurrent_updates_of_one_record_are_all_kept() -> None:
             return edit
 
         changes = [call(registry.change, WEB.key, tagged(f"t{n}")) for n, registry in enumerate([one, two] * 10)]
-        assert await asyncio.gather(*changes) == [""] * 20
+        assert await asyncio.gather(*changes) == [None] * 20
         await fresh(one)
         assert sorted(one.catalog.instances("web")[0].tags) == sorted(["a", *(f"t{n}" for n in range(20))])
 

@@ -32,7 +32,7 @@ _heartbeat = AgentMembership.heartbeat
 
 
 def _acknowledge_from_memory(self: LocalState, done: Done) -> None:
-    self.sync(partial(done, ""))
+    self.sync(partial(done, None))
 
 
 def _plan_in_any_epoch(name: str, epoch: str, writes: Any, change: Transaction) -> None:
@@ -56,7 +56,7 @@ def _acknowledge_at_once(self: AgentMembership, member: Any, process: str, secre
     is_known = agent_membership.has_secret(self._nodes().get(member.name), secret)
     _heartbeat(self, member, process, secret, (lambda error: None) if is_known else done)
     if is_known:
-        done("")
+        done(None)
 
 
 def _keep_the_server(self: ServerPool) -> None:

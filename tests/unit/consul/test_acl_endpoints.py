@@ -101,9 +101,9 @@ class Servers(Api):
 
     def transact(self, plan: Plan) -> None:
         """Change the stored documents directly."""
-        errors: list[str] = []
+        errors: list[str | None] = []
         self.cluster.world.enter(self.sid, self.servers.registries[self.sid].transact, plan, errors.append)
-        self.cluster.until(lambda: errors == [""], "the transaction is committed", 5)
+        self.cluster.until(lambda: errors == [None], "the transaction is committed", 5)
 
     def stored_tokens(self) -> list[str]:
         return list(self.servers.registries[self.sid].catalog.documents(TOKENS))

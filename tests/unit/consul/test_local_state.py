@@ -76,9 +76,9 @@ class Host:
         self.clock.go()
         return self.scheduler.step()
 
-    def write(self, method: Callable[..., None], *arguments: object) -> str:
+    def write(self, method: Callable[..., None], *arguments: object) -> str | None:
         """Run a write exactly until it is acknowledged, and return its error."""
-        results: list[str] = []
+        results: list[str | None] = []
         method(*arguments, results.append)
         while not results:
             assert self.step() or results
@@ -118,8 +118,8 @@ def test_acknowledged_changes_survive_power_losses(seed: int) -> None:
     # Each service's possible ports after a crash: the last acknowledged one and all later ones. 0 means absent.
     possible = {f"s{number}": [0] for number in range(4)}
 
-    def acknowledged(ports: list[int], port: int) -> Callable[[str], None]:
-        def done(error: str) -> None:
+    def acknowledged(ports: list[int], port: int) -> Callable[[str | None], None]:
+        def done(error: str | None) -> None:
             assert not error
             del ports[: ports.index(port)]
 
@@ -146,13 +146,13 @@ def test_acknowledged_changes_survive_power_losses(seed: int) -> None:
 
 
 def test_concurrent_registrations_share_a_commit_and_the_file_stays_small() -> None:
-    host, done = Host(), list[str]()
+    host, done = Host(), list[str | None]()
     host.add(WEB)
     for number in range(300):
         host.state.add_service(Instance("web", f"web-{number}"), True, "", done.append)
     assert not done
     host.write(host.journal.commit)
-    assert (done, host.disk.read(PATH).count(b"\n")) == ([""] * 300, 2)
+    assert (done, host.disk.read(PATH).count(b"\n")) == ([None] * 300, 2)
     for port in range(100):
         host.add(WEB._replace(port=port, tags=("x" * 20_000,)))
     assert host.disk.size(PATH) < 500_000
@@ -203,7 +203,7 @@ def test_nothing_is_acknowledged_after_a_failed_sync_until_the_file_is_replaced(
     host = Host()
     host.files.syncs_to_fail = 1
     for _ in range(2):
-        assert "cannot be saved" in host.write(host.state.add_service, WEB, True, "")
+        assert "cannot be saved" in str(host.write(host.state.add_service, WEB, True, ""))
     host.clock.go(2000)
     while host.step():
         pass
@@ -213,13 +213,13 @@ def test_nothing_is_acknowledged_after_a_failed_sync_until_the_file_is_replaced(
 
 
 def test_a_write_waits_for_the_attempt_to_sync() -> None:
-    host, done, attempts = Host(), list[str](), list[Callable[[], None]]()
+    host, done, attempts = Host(), list[str | None](), list[Callable[[], None]]()
     host.state.sync = attempts.append
     host.state.add_service(WEB, True, "", done.append)
     host.write(host.journal.commit)
     assert not done
     attempts.pop()()
-    assert done == [""]
+    assert done == [None]
 
 
 # ---- checks

@@ -74,10 +74,10 @@ class Cluster:
 
     def write(self, call: Callable[..., None], *arguments: object) -> None:
         """Call a write method of the first member's registry, and wait for it."""
-        errors: list[str] = []
+        errors: list[str | None] = []
         self.run(0, call, *arguments, errors.append)
         self.until(lambda: errors)
-        assert errors == [""]
+        assert errors == [None]
 
     def start(
         self, host: str, method: str, target: str, body: object = None, member: int = 0, **headers: str

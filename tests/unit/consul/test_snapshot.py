@@ -132,8 +132,8 @@ def test_a_restore_that_removes_all_queries_wakes_their_readers(servers: Virtual
     assert parked.json == []
 
 
-def join(servers: VirtualServers, membership: AgentMembership, member: AgentMember) -> str:
-    errors: list[str] = []
+def join(servers: VirtualServers, membership: AgentMembership, member: AgentMember) -> str | None:
+    errors: list[str | None] = []
     servers.world.enter(1, partial(membership.heartbeat, member, "process", "secret", errors.append))
     servers.until(lambda: bool(errors), "the heartbeat is answered")
     return errors[0]

@@ -58,9 +58,9 @@ class Bench:
 
     # ---- the steps
 
-    def begin(self, plan: Plan, repeatable: bool = False) -> list[str]:
+    def begin(self, plan: Plan, repeatable: bool = False) -> list[str | None]:
         """Start a commit, and return the list that will get its outcome."""
-        outcome: list[str] = []
+        outcome: list[str | None] = []
         self.replica.commit(plan, outcome.append, repeatable=repeatable)
         return outcome
 
@@ -107,7 +107,7 @@ class Bench:
 
     # ---- whole commits
 
-    def commit(self, plan: Plan) -> str:
+    def commit(self, plan: Plan) -> str | None:
         outcome = self.begin(plan)
         self.settle()
         (error,) = outcome

@@ -27,10 +27,10 @@ def servers() -> Iterator[VirtualServers]:
 
 
 def write(servers: VirtualServers, sid: int, call: Callable[..., None], *arguments: object) -> None:
-    errors: list[str] = []
+    errors: list[str | None] = []
     servers.world.enter(sid, call, *arguments, errors.append)
     servers.until(lambda: bool(errors), "the write ends")
-    assert errors == [""]
+    assert errors == [None]
 
 
 def health(servers: VirtualServers, sid: int) -> str:

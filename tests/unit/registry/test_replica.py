@@ -50,11 +50,11 @@ def test_a_write_is_acknowledged_as_soon_as_the_copy_shows_it() -> None:
     assert outcome == []
     bench.replicate()
     bench.env.go()
-    assert outcome == [""]
+    assert outcome == [None]
 
 
-@pytest.mark.parametrize(("leader", "error"), [(1, ""), (0, OUTCOME_UNKNOWN)])
-def test_a_member_that_misses_its_own_write_asks_the_leader(leader: int, error: str) -> None:
+@pytest.mark.parametrize(("leader", "error"), [(1, None), (0, OUTCOME_UNKNOWN)])
+def test_a_member_that_misses_its_own_write_asks_the_leader(leader: int, error: str | None) -> None:
     bench = Bench()
     bench.leader = leader
     for _ in range(2):
@@ -70,7 +70,7 @@ def test_a_write_that_read_an_outdated_row_is_planned_again() -> None:
     outcome = bench.begin(increment("a"))
     lose(bench)
     bench.settle()
-    assert (outcome, counter(bench)) == ([""], 2)
+    assert (outcome, counter(bench)) == ([None], 2)
 
 
 def test_a_rejection_or_an_empty_plan_counts_only_on_a_current_copy() -> None:
@@ -81,7 +81,7 @@ def test_a_rejection_or_an_empty_plan_counts_only_on_a_current_copy() -> None:
     bench = Bench()
     assert bench.commit(require_web) == "no web"
     bench.elsewhere(setting(WEB))
-    assert bench.commit(require_web) == ""
+    assert bench.commit(require_web) is None
     bench.leader = 0
     outcome = bench.begin(require_web)
     bench.env.go(HOLD_MS)
@@ -117,11 +117,11 @@ def test_a_command_that_is_too_large_is_not_sent(monkeypatch: pytest.MonkeyPatch
         (wire.UNAVAILABLE, True, 0, UNAVAILABLE),
         (wire.UNKNOWN, False, 0, OUTCOME_UNKNOWN),
         (wire.UNKNOWN, True, HOLD_MS, OUTCOME_UNKNOWN),
-        (wire.UNKNOWN, True, 0, ""),
+        (wire.UNKNOWN, True, 0, None),
     ],
 )
 def test_only_a_repeatable_write_with_an_unknown_outcome_is_sent_again(
-    status: int, repeatable: bool, wait_ms: int, error: str
+    status: int, repeatable: bool, wait_ms: int, error: str | None
 ) -> None:
     bench = Bench()
     outcome = bench.begin(setting(WEB), repeatable)
@@ -144,7 +144,7 @@ def test_a_late_write_fails_only_after_a_conflict_on_a_current_copy() -> None:
 # ---- contended rows
 
 
-def contended() -> tuple[Bench, list[str]]:
+def contended() -> tuple[Bench, list[str | None]]:
     """Return a bench on which a write of "a" and "b" has conflicted on "a" so often that its writers take turns."""
     bench = Bench()
     bench.commit(increment("b"))
@@ -160,7 +160,7 @@ def test_the_writers_of_a_contended_row_take_turns() -> None:
     lose(bench)
     assert len(bench.submitted) == 1
     bench.settle()
-    assert ([first, *later], counter(bench), bench.replica.turns) == ([[""]] * 3, 7, {})
+    assert ([first, *later], counter(bench), bench.replica.turns) == ([[None]] * 3, 7, {})
 
 
 @pytest.mark.parametrize(
@@ -179,11 +179,11 @@ def test_a_write_takes_its_turn_for_a_row_that_was_deleted_meanwhile() -> None:
     bench.replicate()
     second = bench.begin(increment("a"))
     bench.settle()
-    assert (first, second, counter(bench)) == ([""], [""], 2)
+    assert (first, second, counter(bench)) == ([None], [None], 2)
 
 
 @pytest.mark.parametrize(("leader", "error"), [(1, CONFLICTING), (0, UNAVAILABLE)])
-def test_a_write_whose_turn_comes_too_late_is_not_sent(leader: int, error: str) -> None:
+def test_a_write_whose_turn_comes_too_late_is_not_sent(leader: int, error: str | None) -> None:
     bench, _ = contended()
     outcome = bench.begin(increment("a"))
     bench.env.go(HOLD_MS)
@@ -202,7 +202,7 @@ def test_a_heartbeat_reaches_the_listeners_and_changes_no_record() -> None:
     bench.store(WEB)
     bench.commit(increment("a"))
     changes = bench.catalog.changes
-    assert bench.commit(lambda transaction: transaction.renew(WEB, "ttl")) == ""
+    assert bench.commit(lambda transaction: transaction.renew(WEB, "ttl")) is None
     bench.append([RowOperation(RENEW, COUNTERS.row("a"), data=b"ttl")])
     bench.replicate()
     assert (renewed, bench.catalog.changes) == ([(WEB.key, "ttl")], changes)

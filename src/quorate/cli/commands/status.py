@@ -153,7 +153,7 @@ class _Member:
         self.awaited: set[tuple[str, int]] = set()
         """The service name and the index of each probe that has not ended."""
 
-    def on_response(self, service: Service, index: int, response: bytes, reason: str) -> None:
+    def on_response(self, service: Service, index: int, response: bytes, reason: str | None) -> None:
         self.responses[service.name][index] = response
         self.awaited.discard((service.name, index))
         if service is self.likely[0][0]:

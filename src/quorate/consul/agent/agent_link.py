@@ -11,6 +11,7 @@ from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.failover import Failover
+from quorate.consul.agent.journal import Done
 from quorate.consul.agent.server_pool import LOCAL, ServerPool
 from quorate.consul.agent.state import LocalState
 from quorate.consul.agent.syncer import Syncer
@@ -79,7 +80,7 @@ class AgentLink:
         self._upstream: Router = self._failover
         self.syncer = Syncer(env, config, state, self.pool, self._failover, secret)
         self.access = TokenCache(env, config, self.pool, self._failover)
-        self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
+        self.join_as_server: Callable[[str, Done], None] | None = None
         self.leave_as_server: Callable[[Callable[[], None]], None] = lambda finished: finished()
         self._process = env.secret(8).hex()
         self._members: list[dict[str, Any]] = []
@@ -95,7 +96,7 @@ class AgentLink:
         self.pool.start([*start_join, *[join_host_port(*address) for address in config.retry_join]], saved or {})
         errors: list[str] = []
 
-        def joined(address: str, error: str) -> None:
+        def joined(address: str, error: str | None) -> None:
             errors.extend([f"{address}: {error}"] if error else [])
             if len(errors) == len(start_join):
                 self._give_up(f"cannot join any address of start_join: {'; '.join(errors)}")
@@ -191,7 +192,7 @@ class AgentLink:
             while self._leaving:
                 self._leaving.pop(0)()
 
-        def left(error: str) -> None:
+        def left(error: str | None) -> None:
             if not self._stopped:
                 if error and self.pool.confirmed_at:
                     log.warning("cannot leave the cluster, so this node will be shown as failed: %s", error)
@@ -201,14 +202,14 @@ class AgentLink:
                     self._save({"acls": self.pool.acls})
                 self.leave_as_server(finished)
 
-        def removed(error: str) -> None:
+        def removed(error: str | None) -> None:
             if error or not self._had_blocking_query:
                 left(error)
             else:
                 # A semaphore has no lock delay, and its holder would go on for seconds after a connection error.
                 self.pool.stop_heartbeats()
                 self.syncer.stop()
-                self._env.call_at(self._env.now() + _DRAIN_TIME, partial(left, ""))
+                self._env.call_at(self._env.now() + _DRAIN_TIME, partial(left, None))
 
         self._env.call_at(self._env.now() + _LEAVE_TIMEOUT, partial(left, "no server responded in time"))
         self.syncer.leave(self._process, removed)
@@ -274,14 +275,14 @@ class AgentLink:
         has_port = is_host_port(rest) and not is_address(rest)
         address, pending = rest if has_port else join_host_port(rest.strip("[]"), _AGENT_PORT), Pending()
 
-        def joined(error: str) -> None:
+        def joined(error: str | None) -> None:
             text = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
             pending.respond(HttpError(500, text).response() if error else Response(200))
 
         if self.join_as_server is not None:
             self.join_as_server(address, joined)
         else:
-            self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, "")))
+            self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, None)))
         return pending
 
     def _force_leave(self, request: Request, rest: str) -> Response | Pending:

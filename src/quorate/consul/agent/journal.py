@@ -29,8 +29,8 @@ _LAZY_DELAY: Final = 1 * SECOND
 _RETRY_DELAY: Final = 2 * SECOND
 _encode: Final = json.JSONEncoder(separators=(",", ":")).encode
 
-Done = Callable[[str], None]
-"""Receives an error text, which is empty on success."""
+Done = Callable[[str | None], None]
+"""Receives an error text, or None on success."""
 
 
 class Journal:
@@ -45,7 +45,11 @@ class Journal:
     """
 
     def __init__(
-        self, env: Environment, disk: Disk | None, failed: Done = log.error, reopen: Callable[[], Disk] | None = None
+        self,
+        env: Environment,
+        disk: Disk | None,
+        failed: Callable[[str], None] = log.error,
+        reopen: Callable[[], Disk] | None = None,
     ) -> None:
         """Read the file. ``failed`` receives the error of each failed write.
 
@@ -55,7 +59,7 @@ class Journal:
         self._env = env
         self._disk = disk
         self._reopen = reopen
-        self._error = ""
+        self._error: str | None = None
         self.is_new = disk is None or not disk.exists(PATH)
         self._restored: dict[str, Any] = {} if disk is None or self.is_new else _replay(disk.read(PATH))
         self._live = {key: _member(key, value) for key, value in self._restored.items()}
@@ -136,7 +140,7 @@ class Journal:
                 self._waiting.clear()
                 self._env.call_at(self._env.now() + _RETRY_DELAY, self._retry)
             elif self._error:
-                self._error = ""
+                self._error = None
                 log.info("the agent's state is saved again")
                 self.commit(lambda error: None)  # for the changes during the retry
             self._busy = bool(self._waiting)

@@ -16,6 +16,7 @@ from quorate.common.address import is_host_port, split_host_port
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul import timings
+from quorate.consul.agent.journal import Done
 from quorate.consul.errors import NO_LEADER
 from quorate.consul.rpc.transport import Callback, Cancel, Failure, HttpTransport, Transport
 from quorate.net.backlog import Backlog
@@ -41,9 +42,6 @@ _OTHER_CLUSTER: Final = (
 LOCAL: Final = ""
 """The address of the server in the agent's own process."""
 
-Joined = Callable[[str], None]
-"""Receives an error text, which is empty on success."""
-
 
 class Round(Enum):
     """The progress of a round of heartbeats. Each round starts at ``FIRST_SERVER``, and only advances."""
@@ -66,12 +64,12 @@ class Server:
         """Heartbeats keep their own connection, because either side may have run out of file descriptors."""
         self.cluster = ""
         """The cluster ID in its last response."""
-        self.error = ""
-        """The error of its last heartbeat, or an empty string."""
+        self.error: str | None = None
+        """The error of its last heartbeat, or None."""
         self.probe: Cancel | None = None
         """Cancels the heartbeat in flight."""
         self.probed_at = 0
-        self.joins: list[Joined] = []
+        self.joins: list[Done] = []
 
     def send(self, request: Request, callback: Callback) -> Cancel:
         """See ``Transport.send``."""
@@ -152,7 +150,7 @@ class ServerPool:
         self._hedge_delay = _START_DELAY
         self._start_round()
 
-    def join(self, address: str, joined: Joined) -> None:
+    def join(self, address: str, joined: Done) -> None:
         """Try another address now. It is refused if it belongs to another cluster than the current server."""
         self._add(address)
         self._servers[address].joins.append(joined)
@@ -254,9 +252,9 @@ class ServerPool:
                 found = _OTHER_CLUSTER
             elif server.address not in (LOCAL, *self.known):
                 found = "it has no leader"
-        error = found if isinstance(found, str) else ""
+        error = found if isinstance(found, str) else None
         if isinstance(found, str):
-            self._failed(server, error)
+            self._failed(server, found)
         elif found.get("client"):
             self._referred(server, found)
         else:
@@ -295,14 +293,14 @@ class ServerPool:
 
     def _referred(self, client: Server, found: Mapping[str, Any]) -> None:
         """Add the servers that another client knows, until one of them sends its own list."""
-        client.error = ""
+        client.error = None
         if client is self.current:
             self._choose(None, healthy=False)
         if not self.healthy:
             self.known = _addresses([*found["servers"], *self.known])
 
     def _responded(self, server: Server, found: Mapping[str, Any]) -> None:
-        server.error, server.cluster = "", found["cluster"]
+        server.error, server.cluster = None, found["cluster"]
         if server.cluster:
             self._cluster, self._joining, self.acls = server.cluster, False, found["acls"]
         if server.address != LOCAL and (found["accepted"] or not self.known):

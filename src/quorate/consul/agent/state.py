@@ -84,7 +84,7 @@ class LocalState:
     Service IDs are unique on the node, and so are check IDs. Records are replaced, never modified.
 
     In the writes over HTTP, an ``instance`` of None stands for the node. ``token`` is the request's ACL token, or
-    empty, with which the agent writes the record to the catalog. ``done`` receives an empty string once the write is
+    empty, with which the agent writes the record to the catalog. ``done`` receives None once the write is
     durable, or else the text of a 500 response. Removals are idempotent.
 
     Attributes:
@@ -221,7 +221,7 @@ class LocalState:
         elif is_first:
             self._journal.commit(done)
         else:
-            done("")
+            done(None)
 
     def commit(self, done: Done) -> None:
         """Wait until all earlier changes are durable, such as the removal of what a deregistration does not find."""
@@ -229,12 +229,12 @@ class LocalState:
 
     def _acknowledge(self, done: Done) -> None:
         """Call ``done`` once the change is durable and the syncer has tried to send it. The two run concurrently."""
-        results: list[str] = []
+        results: list[str | None] = []
 
-        def finished(error: str = "") -> None:
+        def finished(error: str | None = None) -> None:
             results.append(error)
             if len(results) == 2:
-                done("".join(results))
+                done(results[0] or results[1])
 
         self._journal.commit(finished)
         self.sync(finished)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.agent.failover import NO_SERVERS, Failover
+from quorate.consul.agent.journal import Done
 from quorate.consul.agent.server_pool import ServerPool
 from quorate.consul.agent.state import LocalState
 from quorate.consul.config import AgentConfig
@@ -78,7 +79,7 @@ class Syncer:
         self._idle_since = 0
         self._failures = 0
         self._waiting: list[Callable[[], None]] = []
-        self._left: Callable[[str], None] | None = None
+        self._left: Done | None = None
         self._process = ""
         self._stopped = False
         state.listeners.append(self._changed)
@@ -102,8 +103,8 @@ class Syncer:
         self._full_sync_at = 0
         self._schedule()
 
-    def leave(self, process: str, done: Callable[[str], None]) -> None:
-        """Remove the node and stop. The servers then refuse heartbeats of ``process``. ``done`` gets an error or ""."""
+    def leave(self, process: str, done: Done) -> None:
+        """Remove the node and stop. The servers then refuse heartbeats of ``process``. ``done`` gets any error."""
         self._process, self._left, self._failures = process, done, 0
         self._schedule()
 
@@ -147,7 +148,7 @@ class Syncer:
             self._epoch = self._epoch or self._env.secret(12).hex()
             self._send(protocol.INVENTORY, {"secret": self._secret}, self._compare)
         elif self._left is not None:
-            self._send(protocol.LEAVE, {"process": self._process}, lambda _: self._finish_leaving(""))
+            self._send(protocol.LEAVE, {"process": self._process}, lambda _: self._finish_leaving(None))
         else:
             self._push()
 
@@ -175,7 +176,7 @@ class Syncer:
         for callback in waiting:
             callback()
 
-    def _finish_leaving(self, error: str) -> None:
+    def _finish_leaving(self, error: str | None) -> None:
         if self._left is not None:
             self.stop()
             self._left(error)

@@ -71,5 +71,5 @@ class AgentTokens:
         log.info("the agent's %s token was replaced", rest)
         self._changed()
         pending = Pending()
-        self._journal.commit(lambda error: pending.respond(Response(500 if error else 200, error.encode())))
+        self._journal.commit(lambda error: pending.respond(Response(500, error.encode()) if error else Response(200)))
         return pending

@@ -198,7 +198,7 @@ class CatalogBackend:
     def write(self, start: Callable[[Done], None], response: Callable[[], Response] = lambda: Response(200)) -> Pending:
         """Start a write, and respond once it is visible to reads at this member."""
 
-        def respond(error: str) -> Response:
+        def respond(error: str | None) -> Response:
             if error:
                 raise HttpError(500, error)
             return response()
@@ -218,7 +218,7 @@ class CatalogBackend:
                 status = error.status
                 raise EditRejectedError(error) from None
 
-        def respond(error: str) -> Response:
+        def respond(error: str | None) -> Response:
             if error:
                 raise HttpError(500 if error == UNAVAILABLE else status, error)
             return response()

@@ -116,7 +116,7 @@ class AgentEndpoints:
                 }
             )
 
-        def renewed(error: str) -> Response:
+        def renewed(error: str | None) -> Response:
             if error and error == membership.conflict(member, process, secret):
                 raise HttpError(CONFLICT, error)
             return respond(not error)
@@ -145,7 +145,7 @@ class AgentEndpoints:
                 name,
                 lambda node: node.agent and not is_alive(node),
                 None if has(request, "prune") else "",
-                lambda error: done("" if error == UNKNOWN else error),
+                lambda error: done(None if error == UNKNOWN else error),
             )
 
         return self._backend.write(start)
@@ -235,8 +235,8 @@ class AgentEndpoints:
                     raise
                 errors.append([*item, str(error)])
 
-        def respond(error: str) -> Response:
-            if "too large" in error:
+        def respond(error: str | None) -> Response:
+            if error and "too large" in error:
                 errors.extend([*item, error] for item, _, _ in writes)
             elif error:
                 raise HttpError(CONFLICT if error == _OLD_EPOCH else 500, error)
@@ -246,7 +246,7 @@ class AgentEndpoints:
             if writes:
                 self._registry.transact(partial(_plan, name, epoch, writes), done)
             else:
-                done("")
+                done(None)
 
         return respond_later(start, respond)
 

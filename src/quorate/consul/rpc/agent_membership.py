@@ -206,7 +206,7 @@ class AgentMembership:
     def create_cluster(self, done: Done) -> None:
         """Give the cluster an ID, unless it has one."""
         if self.cluster:
-            done("")
+            done(None)
         else:
             self._registry.transact(self._create_cluster, done)
 

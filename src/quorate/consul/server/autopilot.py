@@ -19,7 +19,7 @@ from quorate.consul.timings import DEAD_AFTER
 from quorate.errors import QuorateError
 from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Registry
+from quorate.registry.registry import Done, Registry
 from quorate.registry.state.rows import Document, Table
 
 log = logging.getLogger(__name__)
@@ -132,12 +132,12 @@ class Autopilot:
                     return id_
         return None
 
-    def _reaped(self, error: str) -> None:
+    def _reaped(self, error: str | None) -> None:
         self._reaping = False
 
-    def hand_over(self, voter: Voter, done: Callable[[str], None]) -> None:
-        """Make a voter the leader. ``done`` receives an error text, which is empty on success."""
-        self._host.hand_over(voter.store_id, lambda error: done(str(error or "")))
+    def hand_over(self, voter: Voter, done: Done) -> None:
+        """Make a voter the leader. ``done`` receives an error text, or None on success."""
+        self._host.hand_over(voter.store_id, lambda error: done(None if error is None else str(error)))
 
     def _chosen(self) -> Voters:
         """Return the store's member list, or nothing while a change is not chosen yet."""
@@ -217,29 +217,29 @@ class Autopilot:
         self._changing = True
         self._host.remove_member(voter.store_id, 0, ended)
 
-    def remove(self, id_: str, done: Callable[[str], None]) -> None:
-        """Remove a server. ``done`` receives an error text, or an empty one once this server's list shows that."""
+    def remove(self, id_: str, done: Done) -> None:
+        """Remove a server. ``done`` receives an error text, or None once this server's list shows that."""
         deadline = self._env.now() + HOLD_TIMEOUT
         self._attempt(id_, deadline, done)
 
-    def leave(self, done: Callable[[str], None]) -> None:
+    def leave(self, done: Done) -> None:
         """Like ``remove``, for this server. A dead voter goes first if the rest would otherwise have no quorum."""
 
-        def ended(error: str) -> None:
+        def ended(error: str | None) -> None:
             state, settings = self._membership.state, self.settings()
             dead = [one.id for one in state.voters if not self._is_running(one)]
             may_clean_up = settings["CleanupDeadServers"] and len(state.voters) > settings["MinQuorum"]
-            if error.startswith(_CANNOT_REMOVE) and dead and may_clean_up:
+            if error and error.startswith(_CANNOT_REMOVE) and dead and may_clean_up:
                 self.remove(dead[0], lambda error: done(error) if error else self.remove(state.id, done))
             else:
                 done(error)
 
         self.remove(self._membership.state.id, ended)
 
-    def _attempt(self, id_: str, deadline: int, done: Callable[[str], None]) -> None:
+    def _attempt(self, id_: str, deadline: int, done: Done) -> None:
         def responded(status: int, body: bytes) -> None:
             if self._membership.state.voter(id_) is None:
-                done("")
+                done(None)
             elif status == _REFUSED or self._env.now() >= deadline:
                 done(body.decode(errors="replace"))
             else:

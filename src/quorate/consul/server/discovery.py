@@ -19,6 +19,7 @@ from quorate.consul.timings import FORGET_AFTER, JOIN_INTERVAL, STATUS_INTERVAL,
 from quorate.net.http.client import Exchange, ResponseCallback
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, not_found
 from quorate.net.http.server import HttpServer
+from quorate.registry.registry import Done
 
 log = logging.getLogger(__name__)
 
@@ -115,8 +116,8 @@ class Discovery:
             self._warned[message] = now
             log.warning("%s", message)
 
-    def join(self, address: tuple[str, int], done: Callable[[str], None]) -> Exchange:
-        """Ask an agent port for its server. ``done`` receives an error text, which is empty on success."""
+    def join(self, address: tuple[str, int], done: Done) -> Exchange:
+        """Ask an agent port for its server. ``done`` receives an error text, or None on success."""
 
         def responded(status: int, body: bytes) -> None:
             text = body.decode(errors="replace").strip()
@@ -125,7 +126,7 @@ class Discovery:
                 return
             self.joined = True
             self.add(text)
-            done("")
+            done(None)
 
         return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", STATUS_TIMEOUT, responded)
 
@@ -157,7 +158,7 @@ class Discovery:
             self.add(address)
         self._changed()
 
-    def _joined(self, address: tuple[str, int], error: str) -> None:
+    def _joined(self, address: tuple[str, int], error: str | None) -> None:
         del self._joining[address]
         self._untried.discard(address)
         if error and not self._own().healthy:

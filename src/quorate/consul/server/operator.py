@@ -23,7 +23,7 @@ from quorate.consul.server.autopilot import SETTINGS, Autopilot
 from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Transaction
+from quorate.registry.registry import Done, Transaction
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class OperatorEndpoints:
         env: The clock.
         membership: This server's view of the others.
         leader: Returns the store's leader, or None.
-        remove: Removes the server with an ID, and calls back with an error text, which is empty on success.
+        remove: Removes the server with an ID, and calls back with an error text, or None on success.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class OperatorEndpoints:
         env: Environment,
         membership: ServerMembership,
         leader: Callable[[], Contact | None],
-        remove: Callable[[str, Callable[[str], None]], None],
+        remove: Callable[[str, Done], None],
     ) -> None:
         self._env = env
         self._membership = membership
@@ -87,7 +87,7 @@ class OperatorEndpoints:
             if dead is None:
                 return result
 
-            def start(done: Callable[[str], None]) -> None:
+            def start(done: Done) -> None:
                 if isinstance(result, Pending):
                     result.attach(lambda _: self._remove(dead.id, done))
                 else:
@@ -198,7 +198,7 @@ class OperatorEndpoints:
         return _respond_when_done(partial(self._remove, found.id), Response(200))
 
 
-def _respond_when_done(start: Callable[[Callable[[str], None]], None], response: Response) -> Pending:
+def _respond_when_done(start: Callable[[Done], None], response: Response) -> Pending:
     pending = Pending()
     start(lambda error: pending.respond(HttpError(500, error).response() if error else response))
     return pending

@@ -224,7 +224,7 @@ class AgentProcess:
         if self._watches is not None:
             self._watches.stop()
 
-        def saved(error: str) -> None:
+        def saved(error: str | None) -> None:
             self._resources.close()
             if self._server is None:
                 stopped()

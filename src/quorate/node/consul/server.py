@@ -43,6 +43,7 @@ from quorate.node.ports.http_server import create_http_server
 from quorate.node.ports.open_ports import OpenPort
 from quorate.node.store.config import KvConfig
 from quorate.node.store.process import StorePart
+from quorate.registry.registry import Done
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -256,12 +257,12 @@ class ServerPart:
 
         self._sync_agent(synced)
 
-    def join(self, address: str, done: Callable[[str], None]) -> None:
-        """Contact the server whose agent port is "host:port". ``done`` receives an error text, or an empty one."""
+    def join(self, address: str, done: Done) -> None:
+        """Contact the server whose agent port is "host:port". ``done`` receives an error text, or None."""
         self._membership.discovery.join(split_host_port(address), done)
 
-    def remove(self, id_: str, done: Callable[[str], None]) -> None:
-        """Remove the server with this ID from the cluster. ``done`` receives an error text, or an empty one."""
+    def remove(self, id_: str, done: Done) -> None:
+        """Remove the server with this ID from the cluster. ``done`` receives an error text, or None."""
         if self._autopilot is None:
             done(NO_LEADER)
         else:
@@ -275,7 +276,7 @@ class ServerPart:
         elif self._phase is _Phase.RETIRING:
             self._enter(_Phase.LEFT)
 
-        def removed(error: str) -> None:
+        def removed(error: str | None) -> None:
             if error:
                 log.warning("this server stays in the list of servers: %s", error)
             done()
@@ -311,11 +312,11 @@ class ServerPart:
 
     def _expect_join(self) -> None:
         """Exit if no address of ``start_join`` responds, or none of ``retry_join`` within ``retry_max`` retries."""
-        config, errors = self._config, []
+        config, errors = self._config, list[str]()
 
-        def responded(error: str) -> None:
-            errors.append(error)
-            if len(errors) == len(config.start_join) and all(errors):
+        def responded(error: str | None) -> None:
+            errors.extend([error] if error else [])
+            if len(errors) == len(config.start_join):
                 self._fail(f"no address of start_join responds: {'; '.join(errors)}")
 
         def expired() -> None:

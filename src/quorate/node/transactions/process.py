@@ -45,7 +45,7 @@ class RecoveryDaemon:
         self._began = time.monotonic()
         self._succeeded: float | None = None
         """The time of the last successful sweep, on the monotonic clock."""
-        self._error = ""
+        self._error: str | None = None
         self._coordinator = Coordinator(**config.options({"sweep_every": None}))
         self._listener: Listener | None = None
         if http is not None:
@@ -84,7 +84,7 @@ class RecoveryDaemon:
                 self._error = f"{type(error).__name__}: {error}"
                 log.exception("the recovery sweep failed")
             else:
-                self._error = ""
+                self._error = None
                 self._succeeded = time.monotonic()
             # A failed connection leaves too few objects to trigger a collection, but its TLS context holds a megabyte.
             gc.collect()
@@ -110,7 +110,7 @@ class RecoveryDaemon:
             {
                 "healthy": healthy,
                 "seconds_since_success": None if self._succeeded is None else round(silent, 3),
-                "error": self._error or None,
+                "error": self._error,
                 "in_doubt": None if report is None else len(report.in_doubt),
                 "unresolved": None if report is None else len(report.unresolved),
                 "unreachable": None if report is None else report.unreachable,

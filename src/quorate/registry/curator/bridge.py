@@ -296,7 +296,7 @@ class CuratorBridge:
             for changed, instance in self._import_changes(key).items() if current and self._active else ():
                 transaction.set(changed, instance)
 
-        def written(error: str) -> None:
+        def written(error: str | None) -> None:
             again = self._importing.pop(key)
             if error and error not in (UNAVAILABLE, OUTCOME_UNKNOWN):
                 log.warning("%s/%s/%s is not imported: %s", self._base, key.service, key.id, error)

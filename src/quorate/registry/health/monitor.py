@@ -206,7 +206,7 @@ class HealthMonitor:
             self._in_flight += 1
             self._replica.commit(partial(self._end, timeout), partial(self._written, timeout))
 
-    def _written(self, timeout: _Timeout, error: str) -> None:
+    def _written(self, timeout: _Timeout, error: str | None) -> None:
         self._in_flight -= 1
         if timeout in self._overdue:
             self._deadlines.set(timeout, self._env.now() + EXPIRY_RETRY_DELAY)

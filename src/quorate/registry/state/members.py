@@ -71,7 +71,7 @@ class Members:
             self._writing = True
             self._replica.commit(plan, self._written)
 
-    def _written(self, error: str) -> None:
+    def _written(self, error: str | None) -> None:
         self._writing = False
 
     def stop(self) -> None:

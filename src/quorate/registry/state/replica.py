@@ -49,7 +49,8 @@ _CONTENDED_AFTER: Final = 3
 """The number of a transaction's conflicts after which the writers of its row take turns."""
 _PAUSE_MAX: Final = 100 * MILLISECOND
 
-Done = Callable[[str], None]
+Done = Callable[[str | None], None]
+"""Receives an error text, or None on success."""
 Plan = Callable[[Transaction], object]
 """Reads and writes through the transaction. It may be called more than once, and may raise EditRejectedError."""
 
@@ -85,7 +86,7 @@ class CatalogReplica:
         return Transaction(self.service.machine.tables.rows, self.catalog)
 
     def commit(self, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
-        """Plan and commit a transaction. ``done`` receives an error text, or an empty one once the copy shows it.
+        """Plan and commit a transaction. ``done`` receives an error text, or None once the copy shows it.
 
         A ``repeatable`` one is tried again after ``OUTCOME_UNKNOWN``, so it may be applied twice.
         """
@@ -226,7 +227,8 @@ class _Commit:
     def attempt(self) -> None:
         replica, service = self._replica, self._replica.service
         transaction = self._transaction = replica.begin()
-        error, command = "", b""
+        error: str | None = None
+        command = b""
         try:
             self._plan(transaction)
             if operations := transaction.operations():
@@ -262,7 +264,7 @@ class _Commit:
         turns.setdefault(self._row, deque()).append(self)
         return len(turns[self._row]) == 1
 
-    def _done(self, error: str) -> None:
+    def _done(self, error: str | None) -> None:
         if self._row:
             # A follower needs about as long as this attempt took to see the change and to send its own.
             # Half of the turns have no pause.
@@ -312,4 +314,4 @@ class _Commit:
             self._done(OUTCOME_UNKNOWN)
 
     def _committed(self, shown: bool) -> None:
-        self._done("" if shown else OUTCOME_UNKNOWN)
+        self._done(None if shown else OUTCOME_UNKNOWN)

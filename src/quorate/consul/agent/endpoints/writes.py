@@ -29,7 +29,7 @@ def require_check_ids(authorizer: Authorizer, state: LocalState, checks: Iterabl
 def respond_when_done(start: Callable[[Done], None]) -> Pending:
     """Start a write, and respond with its result."""
 
-    def run(callback: Callable[[str | HttpError], None]) -> None:
-        start(lambda error: callback(HttpError(500, error) if error else error))
+    def run(callback: Callable[[HttpError | None], None]) -> None:
+        start(lambda error: callback(HttpError(500, error) if error else None))
 
     return respond_later(run, lambda _: Response(200))

@@ -107,7 +107,7 @@ class _Write:
                 self._txn.write_to(transaction)
                 transaction.command = commands.SEQUENCE if sequence else 0, sequence
 
-        def done(error: str) -> None:
+        def done(error: str | None) -> None:
             result = attempt.result or Result(commands.OK, 0)
             self._revision = result.revision
             if error:
