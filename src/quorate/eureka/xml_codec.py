@@ -6,9 +6,9 @@ an element with attributes is the key ``$``.
 
 import re
 from functools import lru_cache
+from html import escape
 from typing import Any
 from xml.parsers import expat
-from xml.sax.saxutils import escape, quoteattr
 
 DEPTH_MAX = 16
 ELEMENTS_MAX = 100_000
@@ -16,6 +16,7 @@ ELEMENTS_MAX = 100_000
 _NAME = re.compile(r"[A-Za-z_][\w.\-]*")
 _NOT_IN_NAMES = re.compile(r"[^\w.\-]|^[^A-Za-z_]")
 _NOT_IN_TEXTS = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+_IN_ATTRIBUTES = str.maketrans({'"': "&quot;", "\n": "&#10;", "\r": "&#13;", "\t": "&#9;"})
 
 
 def element(name: str, value: Any) -> str:
@@ -30,7 +31,7 @@ def element(name: str, value: Any) -> str:
         if key == "$":
             inner.append(_encode_text(part))
         elif key[:1] == "@":
-            attributes += f" {key[1:]}={quoteattr(_encode_text(part))}"
+            attributes += f' {key[1:]}="{_encode_text(part).translate(_IN_ATTRIBUTES)}"'
         else:
             inner.append(element(key, part))
     return f"<{name}{attributes}>{''.join(inner)}</{name}>" if inner else f"<{name}{attributes}/>"
@@ -48,7 +49,7 @@ def _encode_name(name: str) -> str:
 
 def _encode_text(value: object) -> str:
     text = str(value)
-    return escape(text if text.isprintable() else _NOT_IN_TEXTS.sub("\ufffd", text))
+    return escape(text if text.isprintable() else _NOT_IN_TEXTS.sub("\ufffd", text), quote=False)
 
 
 class _Element:
