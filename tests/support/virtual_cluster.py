@@ -117,6 +117,7 @@ class Server:
         process: Any = _Process(env, exit_)
         tls: Any = SimpleNamespace(internal=process, servers=process)
         self.part = ServerPart(process, self.config, tls, Backlog(process), lambda synced: synced(), open_disk)
+        self.part.agent_registered()
         self.state_disk = self._disks[0]
 
     def _exit_soon(self, env: SimulatedEnvironment) -> None:

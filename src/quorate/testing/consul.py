@@ -125,24 +125,13 @@ class RegistryService(HostsService):
             raise ClusterError(f"{method} {path}: {response.status} {text}")
         return json.loads(text) if text else None
 
-    def _is_registered(self, port: int) -> bool:
-        """Return whether the catalog has an agent's node, with all its services and checks."""
-        get = partial(self._request, port, "GET")
-        name = get("/v1/agent/self")["Config"]["NodeName"]
-        services = (get(f"/v1/catalog/node/{name}?consistent") or {}).get("Services", {})
-        checks = {one["CheckID"] for one in get(f"/v1/health/node/{name}")}
-        has_services = {"consul", *get("/v1/agent/services")} <= {*services}
-        return has_services and {"serfHealth", *get("/v1/agent/checks")} <= checks
-
     def _remains(self) -> object:
-        # A server already serves if the first attempt of its agent to register has failed.
-        for member in self.members:
-            wait_for(partial(self._is_registered, member.ports["http"]), f"{member.name} did not register its node")
+        tokens = [self._request(one.ports["http"], "GET", STATUS_PATH)["tokens_replaced"] for one in self.members]
         get = partial(self._request, self.leader.ports["http"], "GET")
         paths = ["catalog/services", "query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
         nodes = {node["Node"] for node in get("/v1/catalog/nodes?consistent")}
         checks = {(check["Node"], check["CheckID"], check["Status"]) for check in get("/v1/health/state/any")}
-        return nodes, checks, get(STATUS_PATH)["lock_delays"], [get(f"/v1/{path}") for path in paths]
+        return tokens, nodes, checks, get(STATUS_PATH)["lock_delays"], [get(f"/v1/{path}") for path in paths]
 
     def reset(self) -> None:
         """Delete all keys and sessions, all instances and checks, and the nodes that clients have registered."""

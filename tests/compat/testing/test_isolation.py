@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import consul
+import httpx
 import pytest
 import redis
 from confluent_kafka import Consumer, KafkaException, Producer
@@ -180,6 +181,12 @@ def consul_lock_delay(cluster: Cluster, stack: ExitStack) -> None:
 def consul_check_of_a_member(cluster: Cluster, stack: ExitStack) -> None:
     client = consul_of(cluster)
     client.catalog.register("node-1", "127.0.0.1", check={"CheckID": "disk", "Name": "disk"})
+
+
+@leftover(Registry(token="root"))
+def consul_token_of_an_agent(cluster: Cluster, stack: ExitStack) -> None:
+    url = f"http://{cluster.registry.addresses[-1]}/v1/agent/token/default?token=root"
+    httpx.put(url, json={"Token": "root"}, trust_env=False).raise_for_status()
 
 
 @leftover(Registry(config={"service.name": "web"}))

@@ -177,6 +177,8 @@ class Host(Driver):
         self.settings = settings
         self._cleaned = self._written(lambda: None)
         self._connected: dict[int, None] = {}
+        self.link_listeners: list[Callable[[], None]] = []
+        """Called when a member has connected."""
         self.conflicts: dict[int, bool] = {}
         """The connected members with another history, each with whether it may keep running."""
         self._unstored = False
@@ -362,6 +364,8 @@ class Host(Driver):
         self.group.peer.connected(sid)
         self.group.reconnected(sid)
         self.schedule()
+        for listener in self.link_listeners:
+            listener()
 
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)

@@ -132,6 +132,15 @@ class AgentLink:
         else:
             self.syncer.flush(callback)
 
+    def watch_registration(self, registered: Callable[[], None]) -> None:
+        """Call ``registered`` after each accepted heartbeat, once the local changes so far are in the catalog."""
+
+        def flushed() -> None:
+            if self.syncer.usable:
+                registered()
+
+        self.pool.listeners.append(partial(self.syncer.flush, flushed))
+
     def forward(self, request: Request) -> Response | Pending:
         """Send a client's request to a server, with this node's name, and the default token if it has no token."""
         if not request.path.startswith(FORWARDED_PATHS):

@@ -92,7 +92,7 @@ class Syncer:
 
     def flush(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once the changes so far are in the catalog, or at once if no server can take them."""
-        if self._stopped or not self._usable or not (self._dirty or self._busy or self._scheduled):
+        if self._stopped or not self.usable or not (self._dirty or self._busy or self._scheduled):
             callback()
         else:
             self._waiting.append(callback)
@@ -114,7 +114,8 @@ class Syncer:
         self._release()
 
     @property
-    def _usable(self) -> bool:
+    def usable(self) -> bool:
+        """Whether a server takes changes. If so, a ``flush`` that calls back has succeeded."""
         return self._pool.healthy and self._failures < _IMMEDIATE_ATTEMPTS
 
     def _changed(self, key: str) -> None:
@@ -141,7 +142,7 @@ class Syncer:
         self._scheduled = False
         if self._busy or self._stopped:
             return
-        if not self._usable:
+        if not self.usable:
             self._release()
             self._finish_leaving(NO_SERVERS)
         elif not self._epoch or (self._left is None and self._env.now() >= self._full_sync_at):

@@ -23,7 +23,7 @@ from quorate.consul.http.router import Endpoint
 from quorate.consul.rpc.authentication import with_key
 from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response, json_response
 from quorate.net.http.server import HttpServer
 from quorate.node.consul import keyring, unix_sockets
 from quorate.node.consul.data_dir import DataDir
@@ -110,6 +110,7 @@ class AgentProcess:
             self._serve_http(config, ports)
             if config.server:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog, self.agent.link.flush)
+                self.agent.link.watch_registration(self._server.agent_registered)
                 self.agent.link.join_as_server = self._server.join
                 self.agent.link.leave_as_server = self._server.leave
                 self.agent.server_larger = self._server.larger
@@ -134,7 +135,8 @@ class AgentProcess:
 
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS_PATH and self._server is not None:
-            return self._server.report()
+            replaced = self.agent.config.acl != self._loaded.acl
+            return json_response({**self._server.report(), "tokens_replaced": replaced})
         return self.agent.route(request)
 
     def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:

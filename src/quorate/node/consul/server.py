@@ -33,7 +33,7 @@ from quorate.consul.server.server_membership import ServerMembership
 from quorate.consul.server.state import Contact, State, Status, Voter
 from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response, json_response
+from quorate.net.http.message import Pending, Request, Response
 from quorate.node.consul.recovery import RAFT, Recovery
 from quorate.node.consul.registry import RegistryPart
 from quorate.node.consul.telemetry import Gauge
@@ -103,7 +103,8 @@ class ServerPart:
     """The resources of a server. The constructor starts it, and raises UsageError or StorageError.
 
     ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
-    Whenever it gains a leader, it calls ``sync_agent``, which calls back once the agent has tried to register its node.
+    ``sync_agent`` makes the local agent try to register its node now, and calls back after the attempt. The server
+    reports its role only after ``agent_registered``.
     ``open_disk`` opens its directories if they do not consist of files.
     """
 
@@ -120,7 +121,7 @@ class ServerPart:
         self._config = config
         self._backlog = backlog
         self._sync_agent = sync_agent
-        self._agent_synced = False
+        self._agent_registered = False
         self._reported_role = ""
         acl = config.acl
         self.access = AclResolver(acl.enabled, acl.initial_management_token, acl.default_policy == "allow")
@@ -180,11 +181,14 @@ class ServerPart:
         """Handle a request of the HTTP API. This serves the local agent and the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
+        if request.path == STATUS_LEADER and not self._agent_registered and self.leader() is not None:
+            # Clients that wait for a leader then expect this server's node.
+            return after_barrier(lambda done: self._sync_agent(partial(done, True)), partial(self._serve, request))
+        return self._serve(request)
+
+    def _serve(self, request: Request) -> Response | Pending:
         if self._registry is None or self._phase not in _SERVING:
             return self._leaderless(request)
-        if request.path == STATUS_LEADER and not self._agent_synced and self.leader() is not None:
-            # Clients that wait for a leader then expect this server's node.
-            return after_barrier(self._register_agent, partial(self.route, request))
         if request.path.startswith(AGENTS):
             return self._registry.api.agents.route(request)
         if self.access.enabled and not self._registry.registry.loaded:
@@ -217,16 +221,16 @@ class ServerPart:
     def _role(self) -> str:
         """Return "leader" or "follower", or an empty string until there is a leader and the agent has joined."""
         leader = self.leader()
-        if leader is None or not self._agent_synced:
+        if leader is None or not self._agent_registered:
             return ""
         return "leader" if leader.id == self._membership.state.id else "follower"
 
-    def report(self) -> Response:
+    def report(self) -> dict[str, object]:
         """Return the role and the progress, for ``quorate status`` and the console."""
         status = self._membership.status()
         found = {"node": status.contact.name, "role": self._role(), "applied": status.applied, "ballot": status.term}
         found["lock_delays"] = 0 if self._registry is None else len(self._registry.registry.service.machine.delays)
-        return json_response({**found, "internal_errors": internal_errors.repeated(), "build": builds.running()})
+        return {**found, "internal_errors": internal_errors.repeated(), "build": builds.running()}
 
     def _report_role(self) -> None:
         if (role := self._role() or ELECTING) != self._reported_role:
@@ -247,15 +251,10 @@ class ServerPart:
             ("raft.last_index", "The index of the last log entry.", last),
         ]
 
-    def _register_agent(self, done: Callable[[bool], None]) -> None:
-        """Call ``done`` once the local agent has tried to register its node."""
-
-        def synced() -> None:
-            self._agent_synced = True
-            self._report_role()
-            done(True)
-
-        self._sync_agent(synced)
+    def agent_registered(self) -> None:
+        """Report that the catalog has the local agent's node, with its services and checks."""
+        self._agent_registered = True
+        self._report_role()
 
     def join(self, address: str, done: Done) -> None:
         """Contact the server whose agent port is "host:port". ``done`` receives an error text, or None."""
@@ -366,10 +365,10 @@ class ServerPart:
             return
         if self._autopilot is not None and self._registry is not None and self._phase in _SERVING:
             self._autopilot.step()
+            if len(self._registry.registry.members.alive) < len(state.voters):
+                self._registry.registry.members.poll()
             if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER // MILLISECOND:
                 self._warn_of_lost_quorum()
-        if not self._agent_synced and self.leader() is not None and self._registry and self._registry.registry.loaded:
-            self._register_agent(lambda _: None)
         self._report_role()
         healthy = self.healthy
         if healthy and self._registry is not None and self._registry.api.tokens is not None:
@@ -378,7 +377,7 @@ class ServerPart:
             self._was_healthy = healthy
             self._membership.discovery.announce()
             if healthy:
-                self._register_agent(lambda _: None)
+                self._sync_agent(lambda: None)
             if healthy and state.previous_id and self._open_disk is None:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 
@@ -434,10 +433,16 @@ class ServerPart:
         endpoints[FORCE_LEAVE] = self._operator.also_removing(endpoints[FORCE_LEAVE])
         part.api.agents.membership.reconnect_timeout = config.reconnect_timeout
         part.registry.catalog.member_listeners.append(self._update_soon)
-        part.registry.barrier.wait(self._update_soon)
+        part.registry.service.role_listeners.append(partial(self._load, part))
+        store.host.link_listeners.append(self._update_soon)
         part.catalog.server_port = self._server_port
         self._registry, self._store, self._store_owner = part, store, state.id
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.kv_server.accept))
+
+    def _load(self, part: RegistryPart) -> None:
+        """Make the catalog current as soon as there is a leader, without waiting for the barrier's next attempt."""
+        if part.registry.service.leader and not part.registry.barrier.passed:
+            self._env.call_soon(partial(part.registry.barrier.wait, self._update_soon))
 
     def _describe_member(self, member: PaxosMember) -> tuple[str, str] | None:
         contact = self._membership.contacts().get(Voter.of(member).id)
