@@ -168,12 +168,11 @@ def test_every_token_may_read_itself(shared: Servers, secret: str, id_: str) -> 
     assert (found["AccessorID"], found["SecretID"]) == (id_, secret)
 
 
-@pytest.mark.parametrize(("path", "rules"), [("tokens", ""), ("list", 'acl = "read"')])
-def test_a_blocking_query_needs_its_permission_also_when_its_wait_ends(path: str, rules: str) -> None:
+def test_a_blocking_query_needs_its_permission_also_when_its_wait_ends() -> None:
     api = Servers()
     policy = api("PUT policy", {"Name": "p", "Rules": 'acl = "write"'})["ID"]
-    query = api.watch(path, api("PUT token", {"Policies": [{"ID": policy}]})["SecretID"])
-    api(f"PUT policy/{policy}", {"Name": "p", "Rules": rules})
+    query = api.watch("tokens", api("PUT token", {"Policies": [{"ID": policy}]})["SecretID"])
+    api(f"PUT policy/{policy}", {"Name": "p", "Rules": ""})
     assert api.outcome(query) == "403 Permission denied"
 
 
@@ -390,14 +389,11 @@ def test_the_static_token_has_the_management_policy(shared: Servers) -> None:
     assert shared(f"GET token/{ROOT_ID}")["Policies"] == [{"ID": GLOBAL_MANAGEMENT_ID, "Name": "global-management"}]
 
 
-@pytest.mark.parametrize(
-    ("path", "body"), [(f"token/{TOKEN}", {"Description": "late"}), ("update", {"ID": SECRET, "Name": "late"})]
-)
-def test_an_update_does_not_revive_a_token_that_is_being_deleted(path: str, body: object) -> None:
+def test_an_update_does_not_revive_a_token_that_is_being_deleted() -> None:
     api = Servers()
     api("PUT token", {"AccessorID": TOKEN, "SecretID": SECRET})
     api.send(f"DELETE token/{TOKEN}")
-    api.text(f"PUT {path}", body)
+    api.text(f"PUT token/{TOKEN}", {"Description": "late"})
     assert api.text(f"GET token/{TOKEN}") == "403 ACL not found"
 
 

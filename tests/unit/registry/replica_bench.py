@@ -114,7 +114,7 @@ class Bench:
         return error
 
     def store(self, *records: Record) -> None:
-        assert self.commit(setting(*records)) == ""
+        assert self.commit(setting(*records)) is None
 
     def elsewhere(self, plan: Plan) -> None:
         """Commit another member's change, which is planned on this member's copy and has not reached it yet."""

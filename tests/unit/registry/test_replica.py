@@ -106,7 +106,7 @@ def test_a_bug_in_a_plan_fails_only_its_transaction() -> None:
 def test_a_command_that_is_too_large_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "COMMAND_MAX", 50)
     bench = Bench()
-    assert bench.commit(setting(WEB)).startswith("the transaction is too large")
+    assert str(bench.commit(setting(WEB))).startswith("the transaction is too large")
     assert not bench.committed.rows
 
 

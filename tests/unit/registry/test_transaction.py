@@ -110,7 +110,7 @@ def test_an_unchanged_record_is_not_written_unless_a_command_needs_the_checks(be
 
 
 def test_a_record_that_is_too_large_is_rejected(bench: Bench) -> None:
-    assert bench.commit(setting(WEB._replace(reason="x" * RECORD_MAX))).startswith("the record is too large")
+    assert str(bench.commit(setting(WEB._replace(reason="x" * RECORD_MAX)))).startswith("the record is too large")
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_a_record_that_is_too_large_is_rejected(bench: Bench) -> None:
     ],
 )
 def test_a_session_ends_when_its_check_fails_or_goes(bench: Bench, plan: Plan, survives: bool) -> None:
-    assert bench.commit(plan) == ""
+    assert bench.commit(plan) is None
     assert (lease_row(LEASE) in bench.committed.rows, begin(bench).has_session(LEASE)) == (survives, survives)
 
 
@@ -140,7 +140,7 @@ def test_a_check_that_stays_critical_is_no_write(bench: Bench) -> None:
 
 def test_deregistering_a_node_removes_instances_that_the_member_has_not_seen(bench: Bench) -> None:
     bench.elsewhere(setting(Instance("unseen", "u", "n")))
-    assert bench.commit(lambda transaction: transaction.deregister_node("n")) == ""
+    assert bench.commit(lambda transaction: transaction.deregister_node("n")) is None
     assert (list(bench.catalog.all()), list(bench.catalog.nodes())) == ([DB.key], ["m"])
 
 
@@ -155,10 +155,10 @@ def test_a_node_that_loses_its_record_keeps_its_instances_and_they_count_as_chan
 
 def test_removing_a_nodes_record_does_not_revive_an_instance(bench: Bench) -> None:
     bench.elsewhere(remove_web)
-    assert bench.commit(remove_node) == ""
+    assert bench.commit(remove_node) is None
     assert bench.catalog.on_node("n") == ()
     bench.store(NODE, WEB)
-    assert bench.commit(both(remove_web, remove_node)) == ""
+    assert bench.commit(both(remove_web, remove_node)) is None
     assert bench.catalog.on_node("n") == ()
 
 
@@ -186,7 +186,7 @@ def test_a_renamed_instance_keeps_its_checks_and_overwrites_no_other(bench: Benc
     bench.commit(lambda transaction: transaction.rename(WEB.key._replace(service="renamed")))
     assert [(one.service, one.checks) for one in bench.catalog.with_id("w")] == [("renamed", WEB.checks)]
     bench.store(WEB._replace(port=1, checks=(), source=EUREKA))
-    assert bench.commit(partial(Transaction.rename, key=WEB.key)) == ""
+    assert bench.commit(partial(Transaction.rename, key=WEB.key)) is None
     assert [(one.service, one.port) for one in bench.catalog.with_id("w")] == [("web", 1)]
 
 
@@ -229,7 +229,7 @@ def test_a_unique_value_follows_its_document(bench: Bench) -> None:
         return names
 
     for name in "aab":
-        assert bench.commit(partial(Transaction.put, table=NAMED, key="k", document={"Name": name})) == ""
+        assert bench.commit(partial(Transaction.put, table=NAMED, key="k", document={"Name": name})) is None
         assert found() == [name]
     bench.commit(lambda transaction: transaction.delete(NAMED, "k"))
     assert (found(), bench.catalog.documents(NAMED.by_unique)) == ([], {})
