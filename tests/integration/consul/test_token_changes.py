@@ -24,7 +24,7 @@ def test_request_permissions_follow_every_change_of_the_token() -> None:
                 transaction.put(POLICIES, "p", {"ID": "p", "Name": "p", "Rules": rules, "Datacenters": None})
                 transaction.put(TOKENS, "t", {"AccessorID": "t", "SecretID": secret, "Policies": ["p"]})
 
-            assert await call(transact, plan) == ""
+            assert await call(transact, plan) is None
 
         def seen(authorizer: Authorizer) -> list[str]:
             return list(json.loads(backend.acl_filter_cache.part(authorizer, acl_filter.services, SERVICES)))
@@ -40,7 +40,7 @@ def test_request_permissions_follow_every_change_of_the_token() -> None:
         second = access.resolve("second")
         assert (seen(first), seen(second)) == ([], ["web"])
         await allow("second", "db")
-        assert await call(transact, lambda transaction: transaction.delete(TOKENS, "t")) == ""
+        assert await call(transact, lambda transaction: transaction.delete(TOKENS, "t")) is None
         assert (seen(first), seen(second)) == ([], [])
 
     run_members(main, 1)

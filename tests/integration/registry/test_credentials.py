@@ -35,7 +35,7 @@ def test_bridge_writes_below_a_protected_path(ensemble: str, owner: KazooClient)
     owner.create("/services", acl=[OWNER, make_acl("world", "anyone", read=True)])
 
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(register, two, WEB) == ""
+        assert await call(register, two, WEB) is None
         while not await asyncio.to_thread(owner.exists, "/services/web/n1:w1"):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 
@@ -57,7 +57,7 @@ def test_denied_bridge_says_so_and_the_catalog_works(
 
     async def main(one: Registry, two: Registry) -> None:
         await eventually(lambda: "is denied" in caplog.text)
-        assert await call(register, two, WEB) == ""
+        assert await call(register, two, WEB) is None
         assert two.catalog.instance(WEB.key) is not None
 
     run(main, ensemble)

@@ -61,7 +61,7 @@ async def until(client: Client, path: str, predicate: Callable[[Any], bool]) -> 
 async def settle(client: Client, registry: Registry) -> None:
     """Wait until the bridge has handled all earlier changes of the znodes and of the catalog."""
     name = f"marker-{registry.catalog.index}"
-    assert await call(register, registry, WEB._replace(service=name)) == ""
+    assert await call(register, registry, WEB._replace(service=name)) is None
     await published(client, f"/services/{name}/n1:w1")
     await write(client, f"/services/{name}/d1", json.dumps(CURATOR_NODE).encode())
     await eventually(lambda: len(registry.catalog.instances(name)) == 2)
@@ -70,7 +70,7 @@ async def settle(client: Client, registry: Registry) -> None:
 def test_healthy_instances_are_exported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         exported = await until(client, "/services/web/n1:w1", bool)
         assert (exported["name"], exported["id"], exported["address"], exported["port"]) == (
             "web",
@@ -78,13 +78,13 @@ def test_healthy_instances_are_exported(ensemble: str) -> None:
             "10.0.0.5",
             80,
         )
-        assert await call(register, two, WEB._replace(checks=(WEB.checks[0]._replace(status=CRITICAL),))) == ""
+        assert await call(register, two, WEB._replace(checks=(WEB.checks[0]._replace(status=CRITICAL),))) is None
         await until(client, "/services/web/n1:w1", lambda found: found is None)
-        assert await call(one.heartbeat, WEB.key, "c") == ""
+        assert await call(one.heartbeat, WEB.key, "c") is None
         await until(client, "/services/web/n1:w1", bool)
-        assert await call(register, one, WEB._replace(port=81)) == ""
+        assert await call(register, one, WEB._replace(port=81)) is None
         await until(client, "/services/web/n1:w1", lambda found: found["port"] == 81)
-        assert await call(one.deregister, WEB.key) == ""
+        assert await call(one.deregister, WEB.key) is None
         await until(client, "/services/web/n1:w1", lambda found: found is None)
         # No exported instance was imported again as a Curator instance.
         await settle(client, two)
@@ -117,7 +117,7 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
         client.stop()
         await eventually(lambda: not two.catalog.instances("db"))
         (marker,) = two.catalog.on_node(CURATOR_KEY.node)
-        assert await call(two.deregister, marker.key) == ""
+        assert await call(two.deregister, marker.key) is None
         assert CURATOR_KEY.node not in two.catalog.nodes()
 
     run(main, ensemble)
@@ -131,7 +131,7 @@ def test_curator_instance_can_be_deregistered(ensemble: str) -> None:
         data = json.dumps(CURATOR_NODE).encode()
         assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await eventually(lambda: two.catalog.instances("db"))
-        assert await call(two.deregister, CURATOR_KEY) == ""
+        assert await call(two.deregister, CURATOR_KEY) is None
         assert two.catalog.instances("db") == ()
         assert (await call(client.send, requests.exists("/services/db/d1"))).value is None
         client.stop()
@@ -147,7 +147,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         await until(client, "/services/web/n1:w1", bool)
         assert (await call(client.send, requests.exists("/services/web/n1:w1"))).value.version > 0
         client.stop()
@@ -158,7 +158,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
 def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(register, one, WEB._replace(source="eureka")) == ""
+        assert await call(register, one, WEB._replace(source="eureka")) is None
         await until(client, "/services/web/w1", bool)
         theirs = json.dumps({**CURATOR_NODE, "name": "web", "id": "w1"}).encode()
         await call(client.send, requests.delete("/services/web/w1"))
@@ -166,7 +166,7 @@ def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
             await call(client.send, requests.delete("/services/web/w1"))
         await settle(client, two)
         assert [instance.source for instance in two.catalog.instances("web")] == ["eureka"]
-        assert await call(one.deregister, WEB.key) == ""
+        assert await call(one.deregister, WEB.key) is None
         await eventually(lambda: [instance.source for instance in two.catalog.instances("web")] == ["curator"])
         client.stop()
 
@@ -210,7 +210,7 @@ def test_subtrees_of_other_programs_are_left_alone(
         for name, znodes in FOREIGN.items():
             # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
             await write(client, f"/services/{name}", b"")
-            assert await call(register, one, WEB._replace(service=name, node=name)) == ""
+            assert await call(register, one, WEB._replace(service=name, node=name)) is None
             await published(client, f"/services/{name}/{name}:w1")
             for path, data in znodes.items():
                 await write(client, f"/services/{name}{path}", data)
@@ -218,7 +218,7 @@ def test_subtrees_of_other_programs_are_left_alone(
             # The other program's znodes come first, and ours is never created.
             await settle(client, two)
             changes = (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion
-            assert await call(register, one, WEB._replace(service=name, node=name, id="w2")) == ""
+            assert await call(register, one, WEB._replace(service=name, node=name, id="w2")) is None
             await settle(client, two)
             assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
             assert f"/services/{name} is not updated" in caplog.text
@@ -245,7 +245,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(register, one, WEB._replace(service="shop", meta={"zone": "a"})) == ""
+        assert await call(register, one, WEB._replace(service="shop", meta={"zone": "a"})) is None
         assert (await until(client, "/services/shop/n1:w1", bool))["payload"] is None
         await call(client.send, requests.create("/services/shop/d1", with_payload(spring), ephemeral=True))
         payload = (await until(client, "/services/shop/n1:w1", lambda found: found["payload"]))["payload"]
@@ -260,7 +260,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
 def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(register, one, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""
+        assert await call(register, one, WEB._replace(service="tls", port=443, meta={"secure": "true"})) is None
         exported = await until(client, "/services/tls/n1:w1", bool)
         assert (exported["port"], exported["sslPort"]) == (443, 443)
         data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()

@@ -18,7 +18,7 @@ WHOLE_TTL = LEASE.ttl_ms * MILLISECOND
 def test_expired_check_turns_critical_and_the_instance_is_removed() -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=LEASE.ttl_ms, output="all well")
-        assert await call(register, two, WEB._replace(checks=(check,))) == ""
+        assert await call(register, two, WEB._replace(checks=(check,))) is None
         await eventually(lambda: two.catalog.instances("web")[0].health != PASSING)
         (found,) = two.catalog.instances("web")
         assert (found.health, found.checks[0].output) == (
@@ -35,7 +35,7 @@ def test_expired_check_turns_critical_and_the_instance_is_removed() -> None:
 def test_expired_lease_removes_the_instance_in_any_status() -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
-        assert await call(register, two, WEB._replace(checks=(check,))) == ""
+        assert await call(register, two, WEB._replace(checks=(check,))) is None
         await eventually(lambda: not two.catalog.instances("web"))
 
     run(main)
@@ -44,7 +44,7 @@ def test_expired_lease_removes_the_instance_in_any_status() -> None:
 def test_all_checks_of_a_record_expire() -> None:
     async def main(one: Registry, two: Registry) -> None:
         checks = tuple(LEASE._replace(id=f"c{number}", ttl_ms=100) for number in range(8))
-        assert await call(register, two, WEB._replace(checks=checks)) == ""
+        assert await call(register, two, WEB._replace(checks=checks)) is None
         await eventually(lambda: {check.status for check in two.catalog.instances("web")[0].checks} == {CRITICAL})
 
     run(main)
@@ -52,12 +52,12 @@ def test_all_checks_of_a_record_expire() -> None:
 
 def test_heartbeats_at_any_member_keep_an_instance_and_its_index() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         index = one.catalog.index
         for receiver in (two, two, two, one, one, one):
             for registry in (one, two):
                 registry.health.age(WHOLE_TTL // 2)
-            assert await call(receiver.heartbeat, WEB.key, "lease") == ""
+            assert await call(receiver.heartbeat, WEB.key, "lease") is None
             await fresh(one)
             await fresh(two)
         assert (two.catalog.index, two.catalog.instances("web")[0].health) == (index, PASSING)
@@ -70,7 +70,7 @@ def test_heartbeats_at_any_member_keep_an_instance_and_its_index() -> None:
 def test_another_member_takes_over_from_a_stopped_one() -> None:
     async def main(leader: Member, first: Member, second: Member) -> None:
         one, two = first.registry, second.registry
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         await fresh(two)
         assert two.members.owner(two.catalog.instances("web")[0]) == one.member
         await first.stop()
@@ -89,19 +89,19 @@ def test_in_flight_expiry_does_not_undo_a_later_write(remove_after_ms: int, recr
 
     async def main(leader: Member, follower: Member) -> None:
         one, two = leader.registry, follower.registry
-        assert await call(register, one, instance) == ""
+        assert await call(register, one, instance) is None
         held = leader.hold_write()
         one.health.age(WHOLE_TTL)
         release = await held
         if recreated:
-            assert await call(two.deregister, WEB.key) == ""
-            assert await call(register, two, instance) == ""
+            assert await call(two.deregister, WEB.key) is None
+            assert await call(register, two, instance) is None
         else:
-            assert await call(two.heartbeat, WEB.key, "lease") == ""
+            assert await call(two.heartbeat, WEB.key, "lease") is None
         (alive,) = two.catalog.instances("web")
         release()
         # This write follows the expiry in the log.
-        assert await call(register, one, Instance("other", "o1", "n2")) == ""
+        assert await call(register, one, Instance("other", "o1", "n2")) is None
         await asyncio.gather(fresh(one), fresh(two))
         assert one.catalog.instances("web") == two.catalog.instances("web") == (alive,)
 

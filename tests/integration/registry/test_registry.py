@@ -16,7 +16,7 @@ JOB = Instance("job", "j1", "n1", port=80)
 
 def test_all_members_see_registration_update_and_deregistration() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         instance = one.catalog.instance(WEB.key)
         assert instance is not None
         assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, one.member)
@@ -24,17 +24,17 @@ def test_all_members_see_registration_update_and_deregistration() -> None:
         assert two.catalog.instances("web") == (instance,)
         assert one.catalog.index == two.catalog.index == instance.modified
 
-        assert await call(one.heartbeat, WEB.key, "c") == ""
+        assert await call(one.heartbeat, WEB.key, "c") is None
         await eventually(lambda: two.catalog.instances("web")[0].health == PASSING)
         index = two.catalog.index_of("web")
         assert index > instance.modified
 
         # Repeating the heartbeat changes nothing.
-        assert await call(two.heartbeat, WEB.key, "c") == ""
+        assert await call(two.heartbeat, WEB.key, "c") is None
         assert two.catalog.index_of("web") == index
         assert two.catalog.instances("web")[0].health == PASSING
 
-        assert await call(one.deregister, WEB.key) == ""
+        assert await call(one.deregister, WEB.key) is None
         await eventually(lambda: not two.catalog.instances("web"))
         assert two.catalog.services() == {}
         assert two.catalog.index == one.catalog.index > index
@@ -45,7 +45,7 @@ def test_all_members_see_registration_update_and_deregistration() -> None:
 
 def test_concurrent_updates_of_one_record_are_all_kept() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         await fresh(two)
 
         def tagged(tag: str) -> Callable[[Instance | None], Instance]:
@@ -66,16 +66,16 @@ def test_concurrent_updates_of_one_record_are_all_kept() -> None:
 def test_deregistering_a_node_removes_its_instances() -> None:
     async def main(one: Registry, two: Registry) -> None:
         node = Node("db 1", address="10.0.0.9")
-        assert await call(one.change_node, node.name, lambda _: node) == ""
+        assert await call(one.change_node, node.name, lambda _: node) is None
         for service in ("pg", "redis"):
-            assert await call(register, one, Instance(service, service, "db 1")) == ""
+            assert await call(register, one, Instance(service, service, "db 1")) is None
         await fresh(two)
         assert sorted(instance.key for instance in two.catalog.on_node("db 1")) == [
             Key("pg", "pg", "db 1"),
             Key("redis", "redis", "db 1"),
         ]
         assert list(two.catalog.nodes()) == ["db 1"]
-        assert await call(two.deregister_node, "db 1") == ""
+        assert await call(two.deregister_node, "db 1") is None
         await fresh(one)
         assert not one.catalog.nodes()
         assert one.catalog.on_node("db 1") == ()
@@ -86,11 +86,11 @@ def test_deregistering_a_node_removes_its_instances() -> None:
 def test_restarted_member_has_the_same_indexes() -> None:
     async def main(leader: Member, follower: Member, late: Member) -> None:
         one, two = leader.registry, follower.registry
-        assert await call(register, one, WEB) == ""
+        assert await call(register, one, WEB) is None
         await late.stop()
         for number in range(30):
-            assert await call(register, one, WEB._replace(id=f"w{number}")) == ""
-        assert await call(one.deregister, WEB.key) == ""
+            assert await call(register, one, WEB._replace(id=f"w{number}")) is None
+        assert await call(one.deregister, WEB.key) is None
         late.start()
         later = late.registry
         await fresh(later)
@@ -106,16 +106,16 @@ def test_restarted_member_has_the_same_indexes() -> None:
 def test_in_flight_write_does_not_change_a_recreated_record(written: Instance | None) -> None:
     async def main(leader: Member, follower: Member) -> None:
         one, two = follower.registry, leader.registry
-        assert await call(register, one, JOB) == ""
+        assert await call(register, one, JOB) is None
         (old,) = one.catalog.instances("job")
         held = follower.hold_write()
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
         release = await held
-        assert await call(two.deregister, JOB.key) == ""
-        assert await call(register, two, JOB) == ""
+        assert await call(two.deregister, JOB.key) is None
+        assert await call(register, two, JOB) is None
         (new,) = two.catalog.instances("job")
         release()
-        assert await change == ""
+        assert await change is None
         assert one.catalog.instances("job") == (new,)
 
     run_members(main)
@@ -124,14 +124,14 @@ def test_in_flight_write_does_not_change_a_recreated_record(written: Instance | 
 def test_in_flight_write_does_not_change_a_recreated_node() -> None:
     async def main(leader: Member, follower: Member) -> None:
         one, two = follower.registry, leader.registry
-        assert await call(one.change_node, "host", lambda _: Node("host")) == ""
+        assert await call(one.change_node, "host", lambda _: Node("host")) is None
         old, held = one.catalog.nodes()["host"], follower.hold_write()
         change = asyncio.create_task(call(one.change_node, "host", lambda before: None if before == old else before))
         release = await held
-        assert await call(two.change_node, "host", lambda _: None) == ""
-        assert await call(two.change_node, "host", lambda _: Node("host")) == ""
+        assert await call(two.change_node, "host", lambda _: None) is None
+        assert await call(two.change_node, "host", lambda _: Node("host")) is None
         release()
-        assert await change == ""
+        assert await change is None
         assert one.catalog.nodes().get("host") == two.catalog.nodes()["host"]
 
     run_members(main)
@@ -140,9 +140,9 @@ def test_in_flight_write_does_not_change_a_recreated_node() -> None:
 def test_concurrent_removals_at_two_members_all_succeed() -> None:
     async def main(one: Registry, two: Registry) -> None:
         jobs = [JOB._replace(id=f"j{number}") for number in range(500)]
-        assert set(await asyncio.gather(*(call(register, one, job) for job in jobs))) == {""}
+        assert set(await asyncio.gather(*(call(register, one, job) for job in jobs))) == {None}
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
-        assert set(await asyncio.gather(*removals)) == {""}
+        assert set(await asyncio.gather(*removals)) == {None}
         await fresh(one)
         assert one.catalog.instances("job") == ()
 
