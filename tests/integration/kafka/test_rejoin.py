@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.paxos.host import REJOINED
+from quorate.consensus.paxos.host import JOINING
 from quorate.node.kafka.export_state import GUARD
 from quorate.node.maintenance import rejoin
 
@@ -35,6 +35,6 @@ def test_interrupted_rejoin_can_be_repeated(tmp_path: Path, monkeypatch: pytest.
         with pytest.raises(KilledError):
             rejoin.kafka_controller(str(file))
     rejoin.kafka_controller(str(file))
-    assert [path.name for path in (folder / "quorate").iterdir()] == [REJOINED]
+    assert [path.name for path in (folder / "quorate").iterdir()] == [JOINING]
     assert (folder / "set-aside-1" / "quorate" / "old").exists()
     assert not (folder / GUARD).exists()

@@ -38,8 +38,8 @@ from quorate.errors import CorruptionError, RemoteProtocolError
 
 log = logging.getLogger(__name__)
 
-REJOINED = "quorate.rejoined"
-"""An empty file beside the journal. The member has given up a history, and must not begin a new one with a majority."""
+JOINING = "quorate.joining"
+"""An empty file beside the journal. The member joins a cluster that exists, and never begins one."""
 _FRAME_BYTES = 128 << 10
 """A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
@@ -71,7 +71,10 @@ class HostSettings:
         folder: str = "",
         keys: Keys = no_key,
         override_addresses: bool = False,
+        directory: str = "",
+        adopts_best_log: bool = False,
         rejoin: str = "quorate rejoin",
+        recover: str = "",
     ) -> None:
         """Create the settings.
 
@@ -94,7 +97,10 @@ class HostSettings:
             folder: The prefix of file names in messages.
             keys: The cluster keys with which members authenticate each other.
             override_addresses: If true, the addresses in ``members`` replace those in snapshots and in the log.
+            directory: The id of this member's directory, or empty if it has none.
+            adopts_best_log: If true, members that have lost their logs vote in an election in which all take part.
             rejoin: The command that sets a member's history aside, for messages.
+            recover: A sentence that tells the operator what to do if most members have lost their logs.
         """
         self.sid = sid
         self.members = tuple(members)
@@ -109,7 +115,10 @@ class HostSettings:
         self.eager = eager
         self.eager_first = eager_first
         self.keys = keys
+        self.directory = directory
+        self.adopts_best_log = adopts_best_log
         self.rejoin = rejoin
+        self.recover = recover
         self.limits = limits or Limits()
         self.segment = segment
         self.preallocate = preallocate
@@ -235,7 +244,7 @@ class Host(Driver):
             terms=terms,
             new_term=self._new_term,
         )
-        group.peer.rejoins = journal_disk.exists(REJOINED)
+        group.peer.rejoins = journal_disk.exists(JOINING)
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
 
@@ -282,6 +291,20 @@ class Host(Driver):
         super().stop()
         self.links.close()
         self._superblock.flush()
+
+    # ---- readiness
+
+    @property
+    def ready(self) -> bool:
+        """Whether this member is admitted, has the committed state, and follows or is a confirmed leader."""
+        return self.problem is None
+
+    @property
+    def problem(self) -> str | None:
+        """The reason why this member is not ready, with the remedy, or None."""
+        if not self.group.leader:
+            return "there is no leader. Start the other members, and check the network between them"
+        return None if self.group.peer.acceptor.has_adopted else "it is catching up with the leader. Wait for that"
 
     # ---- the drain
 

@@ -17,6 +17,8 @@ _COUNT = Struct(">H")
 _MEMBER = Struct(">HH")
 PEER = "peer"
 """The name of the address on which a member listens for other members."""
+DIRECTORY = "directory"
+"""The name of the id of a member's directory. It is missing until the member has connected to a leader."""
 MEMBERS_MAX = 31
 ADDRESSES_MAX = 1024
 

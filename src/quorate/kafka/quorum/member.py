@@ -19,7 +19,7 @@ from quorate.common.disk import Disk
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.host import REJOINED, Host, HostSettings
+from quorate.consensus.paxos.host import JOINING, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica, ServiceFactory
 from quorate.errors import UsageError
@@ -288,7 +288,7 @@ def _initial_voters(
         return config.voters
     # After a rejoin, a controller that was formatted with --standalone must not begin another cluster.
     standalone = not copy.end and list(copy.voters) == [config.node_id]
-    return config.voters if standalone and journal.exists(REJOINED) else copy.voters
+    return config.voters if standalone and journal.exists(JOINING) else copy.voters
 
 
 def _check_can_find_quorum(config: "ServerConfig", journal: Disk) -> None:

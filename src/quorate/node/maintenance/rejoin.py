@@ -40,7 +40,7 @@ def kv(file: str) -> str:
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
         disk.lock()
         # The superblock comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, superblock.FILE), host.REJOINED)
+        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, superblock.FILE), host.JOINING)
 
 
 def zookeeper(file: str) -> str:
@@ -79,7 +79,7 @@ def kafka_controller(file: str | None) -> str:
         if list(config.voters) != [config.node_id]:
             with _storage_errors(folder):
                 os.mkdir(f"{folder}/{log}")
-                _mark(f"{folder}/{log}", host.REJOINED)
+                _mark(f"{folder}/{log}", host.JOINING)
                 sync(folder)
         return summary
 

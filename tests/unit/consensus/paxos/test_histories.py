@@ -5,7 +5,7 @@ from tests.unit.consensus.paxos.harness import NEW, OLD, Node, commands, only
 
 from quorate.common.disk import Write
 from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.host import REJOINED
+from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.messages import (
     Accepted,
     AcceptSync,
@@ -113,7 +113,7 @@ def test_empty_member_gets_all_chosen_entries_in_one_write() -> None:
 
 def test_member_that_has_given_up_a_history_begins_no_new_one_with_a_majority() -> None:
     files = Node().files
-    files.execute(Write(REJOINED, 0, [b"\n"]))
+    files.execute(Write(JOINING, 0, [b"\n"]))
     node = Node(files)
     node.host.link_down(3)
     node.receive(2, ProbeReply(probe(node, 20_000), True, 0, empty=True))
@@ -122,7 +122,7 @@ def test_member_that_has_given_up_a_history_begins_no_new_one_with_a_majority() 
 
 def test_member_that_has_given_up_a_history_follows_no_empty_one_while_another_is_missing() -> None:
     files = Node().files
-    files.execute(Write(REJOINED, 0, [b"\n"]))
+    files.execute(Write(JOINING, 0, [b"\n"]))
     node = Node(files)
     node.host.link_down(3)
     node.run(20_000)

@@ -5,7 +5,7 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Write
-from quorate.consensus.paxos.host import REJOINED
+from quorate.consensus.paxos.host import JOINING
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.log.meta_properties import MetaProperties, pack_meta_properties
@@ -192,7 +192,7 @@ def test_rejoined_standalone_controller_does_not_begin_another_cluster() -> None
     checkpoint = Write(f"{0:020}-{0:010}.checkpoint", 0, [bytes(build([record], attributes=CONTROL))])
     nodes.files(1, f"data/{kraft_import.FOLDER}").execute(checkpoint)
     nodes.mount(1, {}, f"data/{member.FOLDER}")
-    nodes.files(1, f"data/{member.FOLDER}").execute(Write(REJOINED, 0, [b""]))
+    nodes.files(1, f"data/{member.FOLDER}").execute(Write(JOINING, 0, [b""]))
     for _ in range(2):
         nodes.start(1)
         nodes.advance(3)
