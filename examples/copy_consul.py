@@ -106,7 +106,7 @@ def import_acls(saved: Entry) -> None:
         elif token["SecretID"] in secrets:
             continue
         elif token.get("Rules"):
-            print(f"skipped the token {token['AccessorID']}: it has legacy rules, expected policies", file=sys.stderr)
+            call("acl/create", {"ID": token["SecretID"], "Name": token.get("Description", ""), "Rules": token["Rules"]})
         else:
             call("acl/token", portable(token))
 

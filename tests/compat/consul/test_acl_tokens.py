@@ -131,6 +131,15 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     )],
     *[("", "PUT", "acl/token/{lease}", body) for body in ({"ExpirationTTL": "2h"}, {"ExpirationTime": PAST}, {})],
     ("", "PUT", "acl/token/{lease}/clone", {}),
+    ("old", "PUT", "acl/create", {"Name": "n", "Rules": 'key "a" { policy = "read" }'}),
+    ("", "GET", "acl/info/{old}", None),
+    ("", "PUT", "acl/update", {"ID": "{old}", "Name": "m", "Type": "management"}),
+    ("", "PUT", "acl/update", {"Name": "m"}),
+    ("", "PUT", "acl/create", {"Type": "other"}),
+    ("copy", "PUT", "acl/clone/{old}", None),
+    ("", "PUT", "acl/destroy/{old}", None),
+    ("", "GET", "acl/info/{old}", None),
+    ("", "GET", "acl/info/{copy}", None),
 )  # fmt: skip
 
 
@@ -278,6 +287,20 @@ def test_only_clients_that_may_change_tokens_read_secrets(nodes: RegistryNodes) 
     assert json.loads(two.send("GET", path)[1]) == token
     assert json.loads(two.send("GET", path, token=token["SecretID"])[1])["SecretID"] == "<hidden>"
     assert one.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
+
+
+def test_legacy_rules_are_prefixes(nodes: RegistryNodes) -> None:
+    server = Server(nodes.http[0])
+    secret = server.create("acl/create", {"Rules": 'service "old" { policy = "write" }'})["ID"]
+    statuses = [server.send("PUT", "agent/service/register", {"Name": name}, secret)[0] for name in ("older", "new")]
+    assert statuses == [200, 403]
+    assert secret in [entry["ID"] for entry in json.loads(server.send("GET", "acl/list")[1])]
+    assert server.send("GET", "acl/list", token=secret)[0] == 403
+    accessor = json.loads(server.send("GET", "acl/token/self", token=secret)[1])["AccessorID"]
+    assert server.send("GET", f"acl/rules/translate/{accessor}") == (
+        200,
+        'service_prefix "old" {\n  policy = "write"\n}',
+    )
 
 
 def test_kv_api_enforces_managed_tokens() -> None:

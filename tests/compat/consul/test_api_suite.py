@@ -39,13 +39,6 @@ APPLICABLE = 131
 EXPECTED_FAILURES = {
     "TestAPI_AgentChecks_Docker": "Docker checks are refused",
     "TestAPI_AgentService": "it expects the literal ContentHash, which Consul computes from its own Go structures",
-    **{
-        f"TestAPI_{name}": "there are no legacy tokens, as in Consul 1.11 and later"
-        for name in (
-            *("ACLCloneDestroy", "ACLCreateDestroy", "ACLInfo", "ACLList"),
-            *("RulesTranslate_FromToken", "RulesTranslate_Raw"),
-        )
-    },
 }
 """The reason for each applicable test that fails."""
 SLICE = [

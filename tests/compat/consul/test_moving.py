@@ -19,6 +19,7 @@ from tests.support.processes import ROOT, free_ports, wait_until
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
 
 MANAGEMENT, AGENT, WEB = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "123")
+LEGACY = "legacy-secret"
 COPY = [sys.executable, str(ROOT / "examples" / "copy_consul.py")]
 
 
@@ -78,6 +79,7 @@ def populate(server: Agent, client: Agent) -> None:
     identities = [{"ServiceName": "web"}]
     server.put("/v1/acl/token", {"SecretID": WEB, "Roles": [{"Name": "web"}], "ServiceIdentities": identities})
     server.put("/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"Name": "dns"}]})
+    server.put("/v1/acl/create", {"ID": LEGACY, "Rules": 'key "web/" { policy = "read" }'})
     external = {"Node": "rds", "Address": "10.0.0.9", "NodeMeta": {"external-node": "true"}}
     check = {"CheckID": "up", "Name": "up", "Status": "warning", "ServiceID": "db"}
     server.put("/v1/catalog/register", external | {"Service": {"Service": "db", "Port": 5432}, "Check": check})
@@ -108,8 +110,9 @@ def move(servers: list[Agent], client: Agent, program: list[str], folder: str) -
 
 
 def verify(client: Agent) -> None:
-    (pair,) = eventually(client, "/v1/kv/web/config", token=WEB)
-    assert (pair["Value"], pair["Flags"]) == (b64encode(b"\0\xff").decode(), 7)
+    for token in (WEB, LEGACY):
+        (pair,) = eventually(client, "/v1/kv/web/config", token=token)
+        assert (pair["Value"], pair["Flags"]) == (b64encode(b"\0\xff").decode(), 7)
     eventually(client, "/v1/health/service/web?passing", token="")
     (found,) = eventually(client, "/v1/query/database/execute", token="")["Nodes"]
     assert (found["Node"]["Meta"], found["Service"]["Port"]) == ({"external-node": "true"}, 5432)

@@ -93,6 +93,8 @@ class Servers(Api):
         self("PUT token", {"AccessorID": TOKEN, "SecretID": SECRET, "Description": "first", **links})
         self("PUT token", {"AccessorID": ADMIN, "SecretID": ADMIN_SECRET, **MANAGES})
         self("PUT token", {"AccessorID": EXPIRING, "SecretID": EXPIRING, "ExpirationTTL": "1h"})
+        self("PUT create", {"ID": "legacy", "Name": "old", "Rules": WRITE_A})
+        self.ids["legacy"] = self("GET token/self", None, "legacy")["AccessorID"]
         return self
 
     def move_clocks(self, seconds: int) -> None:
@@ -138,13 +140,16 @@ READS = [
     "GET role/{role_a}",
     "GET tokens",
     f"GET token/{TOKEN}",
+    "GET rules/translate/{legacy}",
+    "POST rules/translate",
     "GET auth-methods",
 ]
 WRITES = [
-    *[f"PUT {path}" for path in ("policy", "role", "token")],
+    *[f"PUT {path}" for path in ("policy", "role", "token", "create", "update", "clone/legacy", "destroy/legacy")],
     *[f"{verb} {path}" for verb in ("PUT", "DELETE") for path in ("policy/{policy_a}", "role/{role_a}")],
     *[f"{verb} token/{TOKEN}" for verb in ("PUT", "DELETE")],
     f"PUT token/{TOKEN}/clone",
+    "GET list",
 ]
 
 
@@ -168,11 +173,12 @@ def test_every_token_may_read_itself(shared: Servers, secret: str, id_: str) -> 
     assert (found["AccessorID"], found["SecretID"]) == (id_, secret)
 
 
-def test_a_blocking_query_needs_its_permission_also_when_its_wait_ends() -> None:
+@pytest.mark.parametrize(("path", "rules"), [("tokens", ""), ("list", 'acl = "read"')])
+def test_a_blocking_query_needs_its_permission_also_when_its_wait_ends(path: str, rules: str) -> None:
     api = Servers()
     policy = api("PUT policy", {"Name": "p", "Rules": 'acl = "write"'})["ID"]
-    query = api.watch("tokens", api("PUT token", {"Policies": [{"ID": policy}]})["SecretID"])
-    api(f"PUT policy/{policy}", {"Name": "p", "Rules": ""})
+    query = api.watch(path, api("PUT token", {"Policies": [{"ID": policy}]})["SecretID"])
+    api(f"PUT policy/{policy}", {"Name": "p", "Rules": rules})
     assert api.outcome(query) == "403 Permission denied"
 
 
@@ -234,11 +240,27 @@ REJECTED: list[tuple[str, object, str]] = [
     (f"PUT token/{EXPIRING}", {"ExpirationTime": "2100-01-01T00:00:00Z"}, "500 Cannot change expiration time"),
     (f"PUT token/{TOKEN}/other", {}, "403 ACL not found"),
     (f"PUT token/{OTHER}/clone", {}, "403 ACL not found"),
+    ("PUT token/{legacy}/clone", {}, "500 Cannot clone a legacy ACL"),
     ("DELETE token/x", None, "500 Accessor ID is missing or an invalid UUID"),
     (f"DELETE token/{ANONYMOUS_ID}", None, "500 Delete operation not permitted on the anonymous token"),
     (f"DELETE token/{ROOT_ID}", None, "500 Deletion of the request's authorization token is not permitted"),
     ("PUT bootstrap", None, "403 Permission denied: ACL bootstrap no longer allowed"),
-    ("PUT create", {}, "501"),
+    ("PUT create", {"Other": 1}, "400 Request decode failed"),
+    ("PUT create", {"Type": "other"}, "500 Invalid ACL Type"),
+    ("PUT create", {"Rules": "key"}, "500 ACL rule compilation failed"),
+    ("PUT update", None, "400 ACL ID must be set"),
+    ("PUT update", {"ID": "root"}, STATIC_ERROR),
+    ("PUT update", {"ID": HIDDEN}, "400 Bad request: ID is <hidden>"),
+    ("PUT update", {"ID": SECRET}, "500 Cannot use legacy endpoint to modify a non-legacy token"),
+    ("PUT update", {"ID": EXPIRING}, "500 Cannot use legacy endpoint to modify a non-legacy token"),
+    (f"PUT clone/{SECRET}", None, "403 ACL not found"),
+    ("PUT destroy/", None, "400 Missing ACL"),
+    ("PUT destroy/root", None, STATIC_ERROR),
+    ("PUT destroy/anonymous", None, "500 Permission denied: Cannot delete anonymous token"),
+    ("GET info/", None, "400 Missing ACL"),
+    ("POST rules/translate", "key", "400 Bad request: Failed to parse rules"),
+    (f"GET rules/translate/{OTHER}", None, "403 ACL not found"),
+    (f"GET rules/translate/{TOKEN}", None, "500 The specified token does not have any rules set"),
     ("GET templated-policies", None, "501"),
 ]
 
@@ -291,9 +313,25 @@ def test_responses_have_consuls_fields(shared: Servers) -> None:
     assert role["Policies"] == [{"ID": policy["ID"], "Name": "a"}]
     assert shared("GET policies")[0].keys() - common == {"ID", "Name", "Datacenters"}
     common |= {"AccessorID", "SecretID", "Local", "CreateTime"}
-    found = [shared(f"GET token/{id_}").keys() - common for id_ in (TOKEN, EXPIRING)]
-    assert found == [{"Policies", "Roles"}, {"ExpirationTime"}]
+    found = [shared(f"GET token/{id_}").keys() - common for id_ in (TOKEN, EXPIRING, "{legacy}")]
+    assert found == [{"Policies", "Roles"}, {"ExpirationTime"}, {"Rules"}]
     assert shared("GET policy/name/reader")["Rules"] == RULES["reader"]
+
+
+def test_the_legacy_api_shows_only_tokens_that_it_can_express(shared: Servers) -> None:
+    listed = {one["ID"]: one["Type"] for one in shared("GET list")}
+    assert listed == {"anonymous": "client", "legacy": "client", ADMIN_SECRET: "management", HIDDEN: "management"}
+    (found,) = shared("GET info/legacy", None, "")
+    assert (found["Name"], found["Rules"]) == ("old", WRITE_A)
+    assert [shared(f"GET info/{secret}") for secret in (SECRET, "unknown")] == [[], []]
+    assert shared("GET info/root")[0]["Type"] == "management"
+
+
+def test_legacy_rules_are_translated_into_prefix_rules(shared: Servers) -> None:
+    translated = 'key_prefix "a" {\n  policy = "write"\n}'
+    assert shared.text("GET rules/translate/{legacy}") == f"200 {translated}"
+    found = shared.text("POST rules/translate", f'# note\n{WRITE_A} operator = "read"')
+    assert found == f'200 # note\n{translated}\n\noperator = "read"'
 
 
 # ---- changes
@@ -331,8 +369,20 @@ def test_a_token_is_cloned_updated_and_deleted(api: Servers) -> None:
     assert api.text("PUT /v1/kv/a", None, SECRET) == "403 ACL not found"
 
 
+def test_legacy_tokens_are_created_changed_and_destroyed(api: Servers) -> None:
+    assert api("PUT /v1/kv/a/below", None, "legacy")
+    clone = api("PUT clone/legacy")["ID"]
+    api("PUT update", {"ID": "legacy", "Rules": WRITE_B})
+    created = [api("PUT create", body)["ID"] for body in (None, {"Type": "management"})]
+    assert [api.writable(secret) for secret in ("legacy", clone, *created)] == ["b", "a", "", "ab"]
+    api("PUT token/{legacy}", {"Policies": [{"Name": "a"}]})
+    assert (api.writable("legacy"), api("GET info/legacy")) == ("a", [])
+    assert [api(f"PUT destroy/{secret}") for secret in (clone, "unknown")] == [True, True]
+    assert api.text("PUT /v1/kv/a", None, clone) == "403 ACL not found"
+
+
 def test_clients_without_a_token_have_the_anonymous_tokens_permissions_also_after_a_restart(api: Servers) -> None:
-    api(f"PUT token/{ANONYMOUS_ID}", {"Policies": [{"Name": "b"}]})
+    api("PUT update", {"ID": "anonymous", "Rules": WRITE_B})
     assert api.writable("") == "b"
     api(f"PUT token/{ANONYMOUS_ID}", {"Policies": [{"Name": "a"}]})
     assert api.writable("") == "a"
@@ -353,7 +403,8 @@ def test_an_expanded_token_shows_the_default_policy() -> None:
 def test_a_denial_also_limits_a_management_token(api: Servers) -> None:
     api("PUT policy/{policy_b}", {"Name": "b", "Rules": WRITE_B.replace("write", "deny")})
     api(f"PUT token/{ADMIN}", {**MANAGES, "Roles": [{"Name": "b"}]})
-    assert api.writable(ADMIN_SECRET) == "a"
+    api("PUT update", {"ID": "legacy", "Type": "management", "Rules": WRITE_A.replace("write", "deny")})
+    assert [api.writable(ADMIN_SECRET), api.writable("legacy")] == ["a", "b"]
 
 
 def test_a_policy_that_cannot_be_parsed_takes_all_permissions_from_its_tokens(api: Servers) -> None:
@@ -383,17 +434,23 @@ def test_concurrent_requests_cannot_give_one_id_or_secret_to_two_tokens() -> Non
     for body in ({"AccessorID": TOKEN}, {"SecretID": SECRET}):
         sent = [api.send("PUT token", body) for _ in range(2)]
         assert [api.outcome(one)[:3] for one in sent] == ["200", "500"]
+    sent = [api.send("PUT create", {"ID": "legacy"}) for _ in range(2)]
+    assert [api.outcome(one)[:3] for one in sent] == ["200", "200"]
+    assert [one["SecretID"] for one in api("GET tokens")].count("legacy") == 1
 
 
 def test_the_static_token_has_the_management_policy(shared: Servers) -> None:
     assert shared(f"GET token/{ROOT_ID}")["Policies"] == [{"ID": GLOBAL_MANAGEMENT_ID, "Name": "global-management"}]
 
 
-def test_an_update_does_not_revive_a_token_that_is_being_deleted() -> None:
+@pytest.mark.parametrize(
+    ("path", "body"), [(f"token/{TOKEN}", {"Description": "late"}), ("update", {"ID": SECRET, "Name": "late"})]
+)
+def test_an_update_does_not_revive_a_token_that_is_being_deleted(path: str, body: object) -> None:
     api = Servers()
     api("PUT token", {"AccessorID": TOKEN, "SecretID": SECRET})
     api.send(f"DELETE token/{TOKEN}")
-    api.text(f"PUT token/{TOKEN}", {"Description": "late"})
+    api.text(f"PUT {path}", body)
     assert api.text(f"GET token/{TOKEN}") == "403 ACL not found"
 
 

@@ -2,7 +2,7 @@
 
 They override the read-only endpoints of ``static``. Only clients that may change tokens see their secrets.
 
-Source: the behavior of Consul 1.8.7, without the legacy token API that Consul 1.11 removed.
+Source: the behavior of Consul 1.8.7.
 """
 
 import re
@@ -21,6 +21,7 @@ from quorate.consul.catalog.blocking_queries import read_tables
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.endpoints.acl.expiration import expires_ms, format_time, parse_expiration, requested_ms
 from quorate.consul.endpoints.acl.grants import GRANTS, grants_json, identity_services, parse_grants, resolve_links
+from quorate.consul.endpoints.acl.legacy_rules import parse_legacy, translate
 from quorate.consul.endpoints.acl.token_store import (
     ANONYMOUS_ID,
     BOOTSTRAPPED,
@@ -32,7 +33,7 @@ from quorate.consul.endpoints.acl.token_store import (
     TokenStore,
     secret_of,
 )
-from quorate.consul.errors import HttpError
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import BOOLEANS
 from quorate.consul.http.responses import headers, json_response
@@ -65,13 +66,21 @@ _TOKEN: Final = (
 def endpoints(backend: CatalogBackend, tokens: TokenStore) -> dict[str, Endpoint]:
     """Return the endpoints by path."""
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
-    role = _RoleEndpoints(backend, tokens)
+    role, legacy = _RoleEndpoints(backend, tokens), _LegacyEndpoints(backend, tokens)
     found = {
         "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
         "/v1/acl/policies": Endpoint("GET", policy.list_all),
         "/v1/acl/policy": Endpoint("PUT", policy.create),
         "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id),
         "/v1/acl/policy/name/": Endpoint("GET", policy.by_name),
+        "/v1/acl/create": Endpoint("PUT", legacy.set),
+        "/v1/acl/update": Endpoint("PUT", legacy.set),
+        "/v1/acl/clone/": Endpoint("PUT", legacy.clone),
+        "/v1/acl/destroy/": Endpoint("PUT", legacy.destroy),
+        "/v1/acl/info/": Endpoint("GET", legacy.info),
+        "/v1/acl/list": Endpoint("GET", legacy.list_all),
+        "/v1/acl/rules/translate": Endpoint("POST", legacy.translate_body),
+        "/v1/acl/rules/translate/": Endpoint("GET", legacy.translate_token),
         "/v1/acl/roles": Endpoint("GET", role.list_all),
         "/v1/acl/role": Endpoint("PUT", role.create),
         "/v1/acl/role/": Endpoint("GET,PUT,DELETE", role.by_id),
@@ -117,6 +126,9 @@ class _Endpoints:
         shown = {name: value for name, value in role.items() if name not in GRANTS}
         shown |= grants_json(role, self._tokens.policies, {})
         return {**shown, "Hash": _hash(shown)}
+
+    def _now(self) -> str:
+        return format_time(self._backend.env.wall_ms())
 
     def _new_id(self) -> str:
         return str(UUID(bytes=self._backend.env.secret(16), version=4))
@@ -360,6 +372,8 @@ class _TokenEndpoints(_Endpoints):
         found = self._tokens.token(id_)
         if clone != "clone" or found is None:
             raise acl_not_found()
+        if found.get("Rules"):
+            raise HttpError(500, "Cannot clone a legacy ACL with this endpoint")
         shown = grants_json(found, self._tokens.policies, self._tokens.roles)
         ids = {name: fields.text(name) for name in ("AccessorID", "SecretID")}
         return self._create(
@@ -388,7 +402,9 @@ class _TokenEndpoints(_Endpoints):
                 raise HttpError(500, f"cannot toggle local mode of {id_}")
             linked = self._linked(transaction, grants)
             changed = {"Description": fields.text("Description"), **linked}
-            transaction.put(TOKENS, id_, before | changed)
+            # As in Consul, an update turns a legacy token into a current one.
+            kept = {name: value for name, value in before.items() if name not in ("Type", "Rules")}
+            transaction.put(TOKENS, id_, kept | changed)
 
         return self._write(plan, lambda: self._token_json(id_, secret or self._secret_for(request, id_)))
 
@@ -446,13 +462,128 @@ class _TokenEndpoints(_Endpoints):
             "SecretID": secret,
             "Description": token["Description"],
             **grants,
-            **({"ExpirationTime": token["ExpirationTime"]} if token.get("ExpirationTime") else {}),
+            **{name: token[name] for name in ("Rules", "ExpirationTime") if token.get(name)},
             "Local": token["Local"],
             "CreateTime": token["CreateTime"],
             "Hash": _hash([token["Description"], grants]),
             "CreateIndex": token["CreateIndex"],
             "ModifyIndex": token["ModifyIndex"],
         }
+
+
+class _LegacyEndpoints(_Endpoints):
+    """The token endpoints of Consul before 1.4, which identify a token by its secret. Each may raise HttpError."""
+
+    def set(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create a token that does not exist."""
+        request.authorizer.require("acl", write=True)
+        fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        fields.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
+        if not fields.text("ID") and request.path.endswith("/update"):
+            raise HttpError(400, "ACL ID must be set")
+        kind = fields.text("Type") or "client"
+        return self._set(fields.text("ID") or self._new_id(), fields.text("Name"), kind, fields.text("Rules"))
+
+    def _set(self, secret: str, name: str, kind: str, rules: str) -> Pending:
+        if kind not in ("client", "management"):
+            raise HttpError(500, "Invalid ACL Type")
+        if self._tokens.is_static(secret):
+            raise denied(_STATIC)
+        if secret == HIDDEN:
+            raise HttpError(400, f"Bad request: ID is {HIDDEN}, expected the token's secret")
+        try:
+            parse_legacy(rules)
+        except ValueError as error:
+            raise HttpError(500, f"ACL rule compilation failed: {error}") from None
+        new: JsonObject = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), "SecretID": secret}
+
+        def plan(transaction: Transaction) -> None:
+            token = transaction.find(TOKENS, secret) or self._tokens.with_secret(secret)
+            if token is not None and not _legacy_type(token):
+                raise HttpError(500, "Cannot use legacy endpoint to modify a non-legacy token")
+            token = token or new
+            linked = [GLOBAL_MANAGEMENT_ID] if kind == "management" else []
+            changed = {"Description": name, "Type": kind, "Rules": rules, "Policies": linked}
+            transaction.put(TOKENS, token["AccessorID"], {**token, **changed})
+
+        return self._write(plan, lambda: {"ID": secret})
+
+    def clone(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/clone/<secret>``."""
+        request.authorizer.require("acl", write=True)
+        found = self._entries(rest)
+        if not found:
+            raise acl_not_found()
+        return self._set(self._new_id(), found[0]["Name"], found[0]["Type"], found[0]["Rules"])
+
+    def destroy(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/destroy/<secret>``."""
+        request.authorizer.require("acl", write=True)
+        if not rest:
+            raise HttpError(400, "Missing ACL")
+        if self._tokens.is_static(rest):
+            raise denied(_STATIC)
+
+        def plan(transaction: Transaction) -> None:
+            id_ = (transaction.find(TOKENS, rest) or self._tokens.with_secret(rest) or {}).get("AccessorID", "")
+            if id_ == ANONYMOUS_ID:
+                raise HttpError(500, "Permission denied: Cannot delete anonymous token")
+            transaction.delete(TOKENS, id_)
+
+        return self._write(plan, lambda: True)
+
+    def info(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/info/<secret>``. A client that knows the secret needs no permission."""
+        if not rest:
+            raise HttpError(400, "Missing ACL")
+        return self._read(request, lambda: self._entries(rest), own=True)
+
+    def list_all(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/list``. It shows secrets, so it needs permission to change tokens."""
+
+        def find() -> list[JsonObject]:
+            request.authorizer.require("acl", write=True)
+            tokens = [one for _, one in sorted(self._tokens.tokens.items()) if _legacy_type(one)]
+            return [_legacy_json(one, secret_of(one)) for one in tokens]
+
+        request.authorizer.require("acl", write=True)
+        return self._read(request, find)
+
+    def translate_body(self, request: Request, rest: str) -> Response:
+        """Handle ``POST /v1/acl/rules/translate``."""
+        request.authorizer.require("acl")
+        try:
+            return Response(200, translate(request.body.decode()).encode())
+        except ValueError as error:
+            raise HttpError(400, f"Bad request: Failed to parse rules: {error}") from None
+
+    def translate_token(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/acl/rules/translate/<accessor ID>``."""
+        request.authorizer.require("acl")
+        token = self._tokens.tokens.get(rest)
+        if token is None:
+            raise acl_not_found()
+        if not token.get("Rules"):
+            raise HttpError(500, "The specified token does not have any rules set")
+        return Response(200, translate(token["Rules"]).encode())
+
+    def _entries(self, secret: str) -> list[JsonObject]:
+        """Return the legacy token with this secret, if there is one."""
+        token = self._tokens.with_secret(secret)
+        return [_legacy_json(token, secret)] if token is not None and _legacy_type(token) else []
+
+
+def _legacy_type(token: JsonObject) -> str:
+    """Return "client" or "management", or an empty string if the legacy API cannot express the token."""
+    if "Type" in token:
+        return str(token["Type"])
+    grants = {kind: token[kind] for kind in (*GRANTS, "ExpirationTime") if token.get(kind)}
+    return "management" if grants == {"Policies": [GLOBAL_MANAGEMENT_ID]} else "" if grants else "client"
+
+
+def _legacy_json(token: JsonObject, secret: str) -> JsonObject:
+    shown = {"ID": secret, "Name": token["Description"], "Type": _legacy_type(token), "Rules": token.get("Rules", "")}
+    return {**shown, "CreateIndex": token["CreateIndex"], "ModifyIndex": token["ModifyIndex"]}
 
 
 def _is_id(text: str) -> bool:

@@ -27,6 +27,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.endpoints.acl.expiration import expires_ms
 from quorate.consul.endpoints.acl.grants import identity_rules
+from quorate.consul.endpoints.acl.legacy_rules import parse_legacy
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.registry.registry import Transaction
 from quorate.registry.state.rows import Table
@@ -218,6 +219,8 @@ class TokenStore:
         holders = [token, *[self.roles[id_] for id_ in token.get("Roles", ()) if id_ in self.roles]]
         linked = list(dict.fromkeys(id_ for holder in holders for id_ in holder["Policies"] if id_ in policies))
         rules = [rule for holder in holders for rule in identity_rules(holder, self._backend.datacenter)]
+        if "Rules" in token:
+            rules += parse_legacy(token["Rules"])
         if linked == [GLOBAL_MANAGEMENT_ID] and not rules:
             return None
         for policy in [policies[id_] for id_ in linked]:
