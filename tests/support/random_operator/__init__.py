@@ -1,0 +1,9 @@
+"""The random operator (docs/verification/operator-matrix.md).
+
+::
+
+    driver      what the operator needs of a service, in real or in virtual time
+    volumes     the folders of the members, and which items their files contain
+    model       the steps, the invariants, and the repair by following the messages
+    machine     the Hypothesis state machine that chooses the steps
+"""

@@ -1,0 +1,117 @@
+"""The interface between the random operator and one cluster, of real processes or in virtual time."""
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+ITEM = re.compile(rb"(?:item|topic|single)-\d{4}")
+"""The name of an item. It must appear literally in the files. An item named ``single`` has only one replica."""
+
+
+class Driver(ABC):
+    """A cluster whose volumes are real folders. A member's configuration file is not on a volume.
+
+    Attributes:
+        members: The ids that the configuration files list. The operator changes it before it calls a method below.
+    """
+
+    volumes: tuple[str, ...] = ("data",)
+    """The names of each member's volumes."""
+    unsupported: frozenset[str] = frozenset()
+    """The kinds of steps that the service does not have."""
+    votes_when_empty = False
+    """Whether a member with an empty volume formats it as a founder, as in ZooKeeper and in Kafka's images."""
+    lost_quorum = r"quorate restore"
+    """A pattern in the message that sends the operator to :meth:`recover`."""
+
+    def __init__(self, root: Path, size: int = 3) -> None:
+        self.root = root
+        self.members = list(range(1, size + 1))
+
+    def machine(self, node: int) -> Path:
+        """Return the folder that has the member's mount points, and nothing else."""
+        return self.root / str(node)
+
+    def volume(self, node: int, name: str) -> Path:
+        return self.machine(node) / name
+
+    # ---- The cluster
+
+    @abstractmethod
+    def found(self) -> None:
+        """Configure, format and start the members, and age the cluster. The mount points exist."""
+
+    @abstractmethod
+    def copy(self, root: Path) -> "Driver":
+        """Return a stopped cluster with the same members and settings on other addresses, with its files written."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Kill all members."""
+
+    @abstractmethod
+    def wait(self, condition: Callable[[], bool]) -> bool:
+        """Let time pass until the condition holds. Return False after a timeout that a correct service never needs."""
+
+    @abstractmethod
+    def settle(self) -> None:
+        """Give the members the time to do something wrong. No check depends on how long that is."""
+
+    # ---- Processes
+
+    @abstractmethod
+    def start(self, node: int) -> None:
+        """Start a stopped member, and return once it has read its files or has exited."""
+
+    @abstractmethod
+    def stop(self, node: int) -> None:
+        """Shut a member down, if it runs."""
+
+    @abstractmethod
+    def kill(self, node: int) -> None:
+        """Kill a member, if it runs."""
+
+    @abstractmethod
+    def running(self, node: int) -> bool:
+        """Return False for a member that was never started, was stopped, or has exited."""
+
+    # ---- What the operator sees
+
+    @abstractmethod
+    def green(self) -> bool:
+        """Return whether the check between two restarts passes: ``quorate status`` for all members."""
+
+    @abstractmethod
+    def messages(self, node: int) -> str:
+        """Return what the member has logged since its last start, and what ``quorate status`` says of it."""
+
+    @abstractmethod
+    def write(self, number: int) -> set[str]:
+        """Try to write ``item-NNNN`` and other items with this number, and return those that were acknowledged."""
+
+    @abstractmethod
+    def read(self, node: int, items: Collection[str]) -> dict[str, bool]:
+        """Read consistently through a member. Return whether each item exists, and leave out those without a response."""
+
+    # ---- What the operator does
+
+    @abstractmethod
+    def run(self, command: str) -> bool:
+        """Run a command from a message, and return whether it succeeded."""
+
+    @abstractmethod
+    def configure(self, *moved: int) -> None:
+        """Write the files of all members, with new addresses for the ``moved`` ones. Restart nothing."""
+
+    @abstractmethod
+    def grow(self, node: int) -> None:
+        """Add a member to a green cluster as the documentation says, and leave all members running."""
+
+    @abstractmethod
+    def shrink(self, node: int) -> None:
+        """Remove a member from a green cluster as the documentation says, and stop it."""
+
+    def recover(self, survivor: int) -> None:
+        """Follow the runbook for a lost quorum, with the data of one member. All members are stopped."""
+        raise AssertionError("the runbook has no recovery from a lost quorum for this service")

@@ -1,0 +1,366 @@
+"""The operator's steps, the invariants after each of them, and the repair by following the messages.
+
+A sequence is text, such as ``kill 3; write; wipe 1; start 1; repair``. The exemptions from the invariants are those of
+"What no design can detect" in docs/verification/operator-matrix.md, and are marked with "Exemption" below.
+"""
+
+import re
+import shutil
+from typing import NamedTuple, Self
+
+from tests.support import corruption
+from tests.support.random_operator.driver import Driver
+from tests.support.random_operator.volumes import Volumes
+
+MEMBERS_MAX = 5
+_REPAIR_ROUNDS = 12
+_COMMAND = re.compile(r"`((?:quorate|kafka-)[^`]+)`")
+_OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage")
+_FOUNDS = re.compile(r"--new-cluster|--standalone|--initial-controllers")
+_CHANGES_MEMBERS = re.compile(r"quorate member |kafka-metadata-quorum")
+
+
+class Step(NamedTuple):
+    """A method of :class:`Operator`, and its arguments. Without a volume, a step applies to all of the member's."""
+
+    kind: str
+    node: int = 0
+    volume: str = ""
+
+    def __str__(self) -> str:
+        return " ".join(str(field) for field in self if field)
+
+
+def parse(sequence: str) -> list[Step]:
+    rows = (text.split() for text in sequence.split(";") if text.strip())
+    return [Step(kind, int(rest[0]) if rest else 0, "".join(rest[1:])) for kind, *rest in rows]
+
+
+class Repair(NamedTuple):
+    """The outcome of a repair: the remedies other than mounting, formatting and restarting, and the served items."""
+
+    remedies: list[str]
+    served: set[str]
+
+
+class Operator:
+    """Applies steps to a cluster, and raises AssertionError if an invariant does not hold.
+
+    Which steps are possible depends only on the earlier steps, so a sequence can be replayed with any driver.
+    """
+
+    def __init__(self, driver: Driver) -> None:
+        self.driver = driver
+        self.volumes = Volumes(driver)
+        self.steps: list[Step] = []
+        self.repairs: list[Repair] = []
+        self.acknowledged: set[str] = set()
+        """The items that must be served."""
+        self._writes = 0
+        self._foreign: set[str] = set()
+        """The items that a copy of the cluster has acknowledged."""
+        self._started: dict[int, set[str]] = {}
+        """The members that the operator has started, with the items that were acknowledged by then."""
+        self._last_id = max(driver.members)
+        self._damaged: set[int] = set()
+        """The members that have had an empty or old volume since the last repair."""
+        self._empty: set[int] = set()
+        """Those of them that can tell so."""
+        self._edited = False
+        self._stale: set[int] = set()
+        """The members that have not read their edited file yet."""
+        self._forked: set[int] = set()
+        """The members of a quorum that lacks an acknowledged item and cannot know it."""
+
+    def __enter__(self) -> Self:
+        try:
+            for node in self.driver.members:
+                self.volumes.wipe(node)
+            self.driver.found()
+            self._started = {node: set() for node in self.driver.members}
+            self._await_green()
+            self.write()
+            for node in self.driver.members:
+                self.backup(node)
+            self.repair()
+            self.write()
+        except BaseException:
+            self.driver.close()
+            raise
+        self.repairs.clear()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.driver.close()
+
+    @property
+    def sequence(self) -> str:
+        return "; ".join(map(str, self.steps))
+
+    def possible(self) -> list[Step]:
+        """Return the steps that make sense now."""
+        members, unmounted = self.driver.members, self.volumes.unmounted
+        steps = [Step("write"), Step("repair")]
+        for node in members:
+            kinds = ["stop", "kill"] if node in self._started else ["start"]
+            names = ("", *self.driver.volumes) if len(self.driver.volumes) > 1 else ("",)
+            if any(owner == node for owner, _ in unmounted):
+                kinds += ["mount"]
+            else:
+                steps += [Step("unmount", node, name) for name in names]
+                kinds += ["backup"] * (node not in self._damaged)
+                # Exemption: the operator leaves one member's data alone.
+                if set(members) - self._damaged - {node}:
+                    steps += [Step("wipe", node, name) for name in names]
+                    kinds += ["restore"] * (node in self.volumes.backed_up)
+            steps += [Step(kind, node) for kind in (*kinds, "readdress")]
+        steps += [Step("copy")] * (self.volumes.backed_up >= set(members))
+        if self._is_sound():
+            steps += [Step("shrink", node) for node in members if len(members) > 1]
+            steps += [Step("grow")] * (len(members) < MEMBERS_MAX) + [Step("edit")] * (len(members) + 2 <= MEMBERS_MAX)
+        return [step for step in steps if step.kind not in self.driver.unsupported]
+
+    def apply(self, step: Step) -> None:
+        assert step in self.possible(), f"`{step}` is not possible after: {self.sequence}"
+        self.steps.append(step)
+        try:
+            getattr(self, step.kind)(*filter(None, step[1:]))
+            self._check()
+        except AssertionError as error:
+            error.add_note(f"after: {self.sequence}")
+            for node in self.driver.members:
+                error.add_note(f"---- member {node}\n{self.driver.messages(node)[-2500:]}")
+            raise
+
+    def replay(self, sequence: str) -> None:
+        for step in parse(sequence):
+            self.apply(step)
+
+    # ---- Invariants
+
+    def _is_sound(self) -> bool:
+        return not (self._damaged or self._edited) and self._started.keys() == set(self.driver.members)
+
+    def _await_green(self) -> None:
+        assert self.driver.wait(self.driver.green), "the status stays red although nothing is wrong"
+
+    def _check(self) -> None:
+        if self._is_sound():
+            self._await_green()
+        else:
+            self.driver.settle()
+        # A second look finds a file that a server has renamed during the first.
+        erased = self.acknowledged - self.volumes.all_items()
+        assert not erased or not erased - self.volumes.all_items(), f"no file has {sorted(erased)} any more"
+        if self.driver.green():
+            # Exemption: no member can miss an item that is only on volumes that are not mounted.
+            visible = set().union(*map(self.volumes.mounted_items, self.driver.members))
+            self._check_served(self.acknowledged & visible if self._forked else self.acknowledged)
+        # Exemption: a quorum that has forgotten an item serves without it, until a member that has it returns.
+        elif not self._forked:
+            for node in filter(self.driver.running, self.driver.members):
+                self._read(node, self.acknowledged)
+
+    def _read(self, node: int, items: set[str]) -> set[str]:
+        """Return the items that a member serves. It may fail to respond, but must not give a wrong response."""
+        found = self.driver.read(node, items | self._foreign)
+        denied = sorted(item for item in items if found.get(item) is False)
+        assert not denied, f"member {node} says that {denied} do not exist"
+        assert not any(map(found.get, self._foreign)), f"member {node} serves the writes of a copy"
+        return set(filter(found.get, items))
+
+    def _check_served(self, items: set[str]) -> None:
+        def is_served() -> bool:
+            return all(self._read(node, items) == items for node in self.driver.members) or not self.driver.green()
+
+        assert self.driver.wait(is_served), "the status is green, but not all items are served"
+
+    def _after_damage(self, node: int, existed: set[str]) -> None:
+        self._damaged.add(node)
+        # Exemption: the operator has destroyed the last copy.
+        self.acknowledged -= existed - self.volumes.all_items()
+        voters = set(self.driver.members) - (set() if self.driver.votes_when_empty else self._empty)
+        held = {voter: self.volumes.mounted_items(voter) for voter in voters}
+        for item in self.acknowledged:
+            lacking = {voter for voter in voters if item not in held[voter]}
+            if not item.startswith("single") and 2 * len(lacking) > len(self.driver.members):
+                self._forked |= lacking
+
+    # ---- Steps
+
+    def write(self) -> None:
+        self._writes += 1
+        items = self.driver.write(self._writes)
+        if self._is_sound() and not items:
+            assert self.driver.wait(lambda: bool(self.driver.write(self._writes))), "a green cluster takes no write"
+            items = {f"item-{self._writes:04}"}
+        # Exemption: the writes to a second history are given up with it.
+        if not self._forked:
+            self.acknowledged |= items
+
+    def start(self, node: int) -> None:
+        self._started[node] = set(self.acknowledged)
+        self._stale.discard(node)
+        self.driver.start(node)
+
+    def stop(self, node: int) -> None:
+        self._started.pop(node, None)
+        self.driver.stop(node)
+
+    def kill(self, node: int) -> None:
+        self._started.pop(node, None)
+        self.driver.kill(node)
+
+    def backup(self, node: int) -> None:
+        """Stop a member, and take the copy that ``restore`` and ``copy`` use."""
+        self.stop(node)
+        self.volumes.back_up(node)
+
+    def wipe(self, node: int, *names: str) -> None:
+        self.kill(node)
+        existed = self.volumes.all_items()
+        self.volumes.wipe(node, *names)
+        self._empty.add(node)
+        self._after_damage(node, existed)
+
+    def unmount(self, node: int, *names: str) -> None:
+        self.kill(node)
+        for name in names or self.driver.volumes:
+            self.volumes.unmount(node, name)
+        self._empty.add(node)
+        self._after_damage(node, set())
+
+    def mount(self, node: int) -> None:
+        self.kill(node)
+        existed = self.volumes.all_items()
+        for name in self.driver.volumes:
+            if (node, name) in self.volumes.unmounted:
+                self.volumes.mount(node, name)
+        self._empty.discard(node)
+        self._after_damage(node, existed)
+
+    def restore(self, node: int) -> None:
+        self.kill(node)
+        existed = self.volumes.all_items()
+        self.volumes.restore(node)
+        self._empty.discard(node)
+        self._after_damage(node, existed)
+
+    def copy(self) -> None:
+        """Hold a restore drill: start the backups on other ports, and write to both clusters."""
+        root = self.driver.root / "copy"
+        root.mkdir()
+        drill = self.driver.copy(root)
+        try:
+            for node in drill.members:
+                shutil.rmtree(drill.machine(node), ignore_errors=True)
+                corruption.copy(self.volumes.backup_of(node), drill.machine(node))
+                drill.start(node)
+            drill.settle()
+            self._writes += 1
+            self._foreign |= drill.write(self._writes)
+            self.write()
+        finally:
+            drill.close()
+            shutil.rmtree(root)
+
+    def _new_member(self) -> int:
+        self._last_id += 1
+        self.driver.members.append(self._last_id)
+        self.volumes.wipe(self._last_id)
+        return self._last_id
+
+    def grow(self) -> None:
+        node = self._new_member()
+        self._started[node] = set(self.acknowledged)
+        self.driver.grow(node)
+
+    def shrink(self, node: int) -> None:
+        del self._started[node]
+        self.driver.members.remove(node)
+        self.driver.shrink(node)
+        # Exemption: the operator has removed the only replica.
+        gone = self.acknowledged - self.volumes.all_items()
+        self.acknowledged -= {item for item in gone if item.startswith("single")}
+
+    def _configure(self, *moved: int) -> None:
+        self.driver.configure(*moved)
+        self._edited = True
+        self._stale = set(self._started)
+
+    def readdress(self, node: int) -> None:
+        """Stop a member, and give it new ports in all files."""
+        self.stop(node)
+        self._configure(node)
+
+    def edit(self) -> None:
+        """Add two members to all files, as a change of ``replicas`` in a Helm chart does."""
+        for node in (self._new_member(), self._new_member()):
+            self._empty.add(node)
+            self._after_damage(node, set())
+        self._configure()
+
+    # ---- Following the messages
+
+    def repair(self) -> None:
+        """Mount all volumes, start all members with their current files, and follow the messages until all is green."""
+        driver = self.driver
+        for node in sorted({node for node, _ in self.volumes.unmounted}):
+            self.mount(node)
+        for node in sorted(self._stale):
+            self.stop(node)
+        done: list[str] = []
+        for _ in range(_REPAIR_ROUNDS):
+            for node in driver.members:
+                if not driver.running(node):
+                    self.start(node)
+            assert driver.wait(lambda: bool(self._advice()) or self._has_exited() or driver.green()), (
+                f"the status stays red, and no message has a remedy that fits; done: {done}"
+            )
+            if not (advice := self._advice()) and driver.green():
+                break
+            done += self._follow(advice)
+        else:
+            raise AssertionError(f"the remedies do not help: {done}")
+        for node in self._damaged:
+            replicated = {item for item in self._started[node] & self.acknowledged if not item.startswith("single")}
+            lacking = replicated - self.volumes.mounted_items(node)
+            assert not lacking, f"the status is green, but member {node} lacks {sorted(lacking)}"
+        self._damaged, self._empty, self._forked, self._edited = set(), set(), set(), False
+        self._check_served(self.acknowledged)
+        self.repairs.append(Repair([command for command in done if " format " not in command], set(self.acknowledged)))
+
+    def _has_exited(self) -> bool:
+        return not all(map(self.driver.running, self.driver.members))
+
+    def _advice(self) -> dict[int, str]:
+        """Return the first remedy in each member's messages that fits what the operator has done."""
+        advice = {}
+        mistaken = self._damaged | self._forked
+        for node in self.driver.members:
+            text = self.driver.messages(node)
+            if 2 * len(mistaken) >= len(self.driver.members) and re.search(self.driver.lost_quorum, text):
+                advice[node] = "recover"
+            for command in reversed(_COMMAND.findall(text)):
+                if _OFFLINE.match(command):
+                    if node in mistaken and not _FOUNDS.search(command):
+                        advice[node] = command
+                elif self._edited and _CHANGES_MEMBERS.match(command):
+                    advice[node] = command
+        return advice
+
+    def _follow(self, advice: dict[int, str]) -> list[str]:
+        commands = {node: command for node, command in advice.items() if command != "recover"}
+        if advice and not commands:
+            for node in self.driver.members:
+                self.stop(node)
+            survivor = max(self.driver.members, key=lambda n: len(self.volumes.mounted_items(n) & self.acknowledged))
+            self.driver.recover(survivor)
+            return ["recover"]
+        for node, command in commands.items():
+            if _OFFLINE.match(command):
+                self.stop(node)
+                assert self.driver.run(command), f"`{command}` fails"
+            else:
+                self.driver.run(command)
+        return list(commands.values())
