@@ -1,7 +1,7 @@
 """Deterministic simulation testing: production code on a virtual clock, network and disk, with fault injection.
 
-One seed determines a whole run. ``engine`` is the simulator, and ``protocols`` lists the simulations. Each other
-subpackage simulates one protocol, and most have these modules:
+One seed determines a whole run. ``engine`` is the simulator, and ``protocols`` lists the simulations. ``system``
+runs whole commands. Each other subpackage simulates one protocol, and most have these modules:
 
 ``options``
     the configuration of a run, drawn from its seed;
