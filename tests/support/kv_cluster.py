@@ -21,10 +21,16 @@ from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import coordinator_auth, wire
+from quorate.node.store import config, directory
 
 TIMEOUT_S = 30.0
 KEY = "0123456789abcdef" * 4
 """The cluster key. Each member has its own copy in a file."""
+
+
+def format_store(file: Path, *, joins: bool = False) -> None:
+    """Do what `quorate format kv` does, without the cost of a process."""
+    directory.create(config.load(str(file)), joins=joins)
 
 
 def prove(sock: socket.socket, key: bytes) -> None:
@@ -121,12 +127,10 @@ class KvCluster:
 
     # ---- processes
 
-    def configuration(self, sid: int, join: bool) -> str:
+    def configuration(self, sid: int) -> str:
         # Use the directory layout of `quorate up`, so that `quorate member` finds all members.
         lines = ["[node]", f"id = {sid}", f'data_dir = "kv/{sid}/data"', "[kv]", 'cluster = "test"']
         lines += [f'cluster_key = "{sid}.key"', self.settings]
-        if join:
-            lines.append("join = true")
         if sid in self.fronts:
             lines.append(f'listen.client = "{self.client_address(sid)}"')
         for other in sorted({*range(1, self.size + 1), sid}):
@@ -137,13 +141,19 @@ class KvCluster:
         return "\n".join(lines) + "\n"
 
     def command(self, sid: int, *, join: bool = False) -> list[str]:
-        """Write the member's key and configuration, and return the command that starts it."""
+        """Write the member's key and configuration, and return the command that starts it.
+
+        The first call formats a missing directory for a founder. With ``join``, each call formats it for a joiner.
+        """
         key = self.folder / f"{sid}.key"
         if not key.exists():
             key.touch(0o600)
             key.write_text(KEY + "\n")
         file = self.folder / f"{sid}.toml"
-        file.write_text(self.configuration(sid, join))
+        is_new = not file.exists()
+        file.write_text(self.configuration(sid))
+        if join or (is_new and not (self.folder / f"kv/{sid}/data").exists()):
+            format_store(file, joins=join)
         prefix = self.prefix if self.network is None else self.network.prefix(sid - 1)
         return [*prefix, sys.executable, "-m", "quorate", "serve", str(file)]
 

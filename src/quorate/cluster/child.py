@@ -62,6 +62,8 @@ class Child:
         self.probe_at = 0.0
         self.after: list[Child] = []
         """The children that must have responded before this one is started."""
+        self.prepare: Callable[[], None] = lambda: None
+        """Called before each start."""
         self.ports = ports
         self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False

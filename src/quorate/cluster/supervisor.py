@@ -291,6 +291,7 @@ class Supervisor:
         self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_INTERVAL / SECOND, on_response)
 
     def _start(self, child: Child) -> None:
+        child.prepare()
         listener, path = self._sockets[child.name]
         # Discard the last reports of the previous process.
         _drain(listener)

@@ -9,6 +9,7 @@ import pytest
 from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
 from tests.faults.corruption.test_kv import Store
 from tests.faults.operations.matrix import CURRENT, OperatedService, rows
+from tests.support.kv_cluster import format_store
 from tests.support.processes import wait_until
 
 IN_CI = ("empty on one while one is down", "from another cluster")
@@ -16,7 +17,13 @@ IN_CI = ("empty on one while one is down", "from another cluster")
 
 class OperatedStore(OperatedService, Store):
     waiting = "waiting for member 3"
-    swapped = "this folder belongs to member"
+    swapped = "belongs to member"
+
+    def empty(self, *replicas: int) -> None:
+        """Also format the directories as founders, as a careless script would."""
+        super().empty(*replicas)
+        for replica in replicas:
+            format_store(self.root / f"{replica}.toml")
 
     def rejoin_arguments(self, replica: int) -> list[str]:
         return ["kv", str(self.root / f"{replica}.toml")]

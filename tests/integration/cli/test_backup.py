@@ -171,7 +171,7 @@ def test_kv_backup_and_restore(tmp_path: Path) -> None:
     new = KvCluster(folders[1], started=False)
     for sid in range(1, 4):
         file = folders[1] / f"{sid}.toml"
-        file.write_text(new.configuration(sid, False))
+        file.write_text(new.configuration(sid))
         assert "keys; revisions continue after" in quorate("restore", "kv", file, backup)
         assert "is restored to an empty data folder" in quorate("restore", "kv", file, backup, status=2)
     with new:
@@ -221,7 +221,7 @@ def test_incomplete_zookeeper_backup_is_rejected(tmp_path: Path) -> None:
 def test_incomplete_kv_backup_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "backup/snapshots").mkdir(parents=True)
     file = tmp_path / "1.toml"
-    file.write_text(KvCluster(tmp_path, 1, started=False).configuration(1, False))
+    file.write_text(KvCluster(tmp_path, 1, started=False).configuration(1))
     assert "snapshots has no snapshot" in quorate("restore", "kv", file, tmp_path / "backup", status=2)
     assert not (tmp_path / "kv/1/data/snapshots").exists()
 
@@ -247,7 +247,7 @@ def test_restore_from_copy_of_kv_data_folder(tmp_path: Path, snapshots: bool) ->
         store.put("after", b"2")
     new = KvCluster(tmp_path / "new", 1, started=False)
     file = tmp_path / "new/1.toml"
-    file.write_text(new.configuration(1, False))
+    file.write_text(new.configuration(1))
     assert ": 2 keys; " in quorate("restore", "kv", file, tmp_path / "old/kv/1/data")
     with new:
         new.start(1)

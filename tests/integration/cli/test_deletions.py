@@ -74,7 +74,7 @@ def test_backup_restarts_when_its_snapshot_is_replaced(tmp_path: Path) -> None:
             listener.shutdown(socket.SHUT_RDWR)
             thread.join()
     with KvCluster(tmp_path / "new", 1, started=False) as new:
-        (new.folder / "1.toml").write_text(new.configuration(1, False))
+        (new.folder / "1.toml").write_text(new.configuration(1))
         quorate("restore", "kv", new.folder / "1.toml", tmp_path / "first")
         new.start(1)
         with new.client() as store:

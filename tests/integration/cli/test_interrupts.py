@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.kv_cluster import format_store
 from tests.support.processes import free_ports
 
 from quorate.cli.interrupts import INTERRUPTED
@@ -36,6 +37,7 @@ def words(command: str, folder: Path) -> list[str]:
         f'{name} = "127.0.0.1:{port}"' for name, port in zip(("peer", "client", "http"), ports, strict=True)
     )
     (folder / "node.toml").write_text(f'[node]\nid = 1\ndata_dir = "data"\n[[kv.members]]\nid = 1\n{addresses}\n')
+    format_store(folder / "node.toml")
     return ["serve", str(folder / "node.toml")]
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.clusters import http_addresses, running_cluster, steady_leader, store_client
-from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster
+from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, format_store
 from tests.support.kv_status import group_status
 from tests.support.processes import ServerProcess, in_a_child, wait_until
 
@@ -528,8 +528,9 @@ def test_duplicate_member_id_is_logged(tmp_path: Path) -> None:
         cluster.kill(3)
         own = zip(("peer", "client", "http"), cluster.ports[3], strict=True)
         listen = "".join([f'listen.{name} = "127.0.0.1:{port}"\n' for name, port in own])
-        copy = cluster.configuration(1, False).replace("kv/1/data", "copy").replace("[kv]\n", f"[kv]\n{listen}")
+        copy = cluster.configuration(1).replace("kv/1/data", "copy").replace("[kv]\n", f"[kv]\n{listen}")
         (tmp_path / "copy.toml").write_text(copy)
+        format_store(tmp_path / "copy.toml", joins=True)
         process = ServerProcess(
             [sys.executable, "-m", "quorate", "serve", str(tmp_path / "copy.toml")], tmp_path / "log"
         )

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 import trustme
 from tests.support.certificates import issue
+from tests.support.kv_cluster import format_store
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 pytestmark = pytest.mark.slow
@@ -125,6 +126,8 @@ def test_server_warns_of_open_ports(name: str, closed: bool, tmp_path: Path) -> 
     file, log = tmp_path / "configuration", tmp_path / "log"
     file.write_text(text.format(folder=tmp_path, **ports))
     file.chmod(0o600)
+    if name == "store":
+        format_store(file)
     command = [sys.executable, "-m", "quorate", server.command, str(file)]
     with open(log, "wb") as output:
         process = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.DEVNULL, stdout=output, stderr=output)

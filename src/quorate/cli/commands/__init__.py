@@ -90,11 +90,17 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
     },
     "operations": {
         "status": ("show the health and role of each member", "status", "status zk1:2181 zk2:2181 --wait 30"),
+        "format": (
+            "prepare an empty data directory, for a new cluster or to join one",
+            "format kv node.toml --new-cluster",
+            "format kv node.toml --join",
+        ),
         "member": (
             "list and change the members of a key-value store or a ZooKeeper ensemble",
             "member list --file node.toml",
             "member add 4 --zookeeper --address zk1:2181 --peer zk4:2888:3888 --client zk4:2181",
             "member remove 3 --file node.toml",
+            "member move node.toml",
         ),
         "txn": (
             "list and resolve in-doubt transactions",

@@ -3,7 +3,7 @@
 For the store, it contacts a member on this machine through the unix socket in its data directory. After a failure,
 running the same command again completes the change. ``cli.ensemble_members`` has ZooKeeper's part.
 
-``force`` is the exception: it acts on the files of a stopped ZooKeeper member.
+``move`` and ``force`` are the exceptions: they act on the files of a stopped member.
 """
 
 import argparse
@@ -46,6 +46,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "lead", parents=[where], help="transfer the leadership to a member, for example before a restart"
     )
     lead.add_argument("id", type=int, metavar="ID")
+    move = actions.add_parser("move", help="let a stopped member of a store start with the new addresses in its file")
+    move.add_argument("config", metavar="FILE.toml", help="its configuration file")
+    output.add_argument(move)
     force = actions.add_parser(
         "force", help="let a stopped ZooKeeper member start without the lost members, whose lines you have deleted"
     )
@@ -68,8 +71,9 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = arguments.for_coordinators
         make_key(arguments.key, [coordinators_key(key) for key in read_keys(cluster)] if cluster else ())
         return 0
-    if arguments.action == "force":
-        _force(arguments)
+    if arguments.action in ("move", "force"):
+        summary = (_move if arguments.action == "move" else _force)(arguments.config)
+        output.print_result(arguments, summary, {"summary": summary})
         return 0
     for name in _STORE_ONLY if arguments.zookeeper else _ZOOKEEPER_ONLY:
         if getattr(arguments, name, None):
@@ -106,12 +110,17 @@ def run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _force(arguments: argparse.Namespace) -> None:
+def _move(file: str) -> str:
+    from quorate.node.maintenance.store_directory import move
+
+    return move(file)
+
+
+def _force(file: str | None) -> str:
     from quorate.node.maintenance.forced_members import force
     from quorate.zookeeper.config import environment
 
-    summary = force(environment.load(arguments.config))
-    output.print_result(arguments, summary, {"summary": summary})
+    return force(environment.load(file))
 
 
 def _list(cluster: AdminClient, as_json: bool) -> None:

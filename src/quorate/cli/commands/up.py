@@ -12,9 +12,10 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 
 from quorate import __version__
-from quorate.cli import detach, logs, output, up_options
+from quorate.cli import detach, logs, output, up_format, up_options
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
@@ -139,7 +140,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     if "consul" in service_names:
         # The agents inherit this, and otherwise refuse requests for the advertised name.
         os.environ[_HTTP_HOSTS] = f"{os.environ.get(_HTTP_HOSTS, '')} {options.host}"
-    folder.write(service_names)
+    folder.write(service_names, partial(up_format.found, folder))
     sys.stderr.write(record_protections(folder.path, options, service_names))
     children = _children(folder, service_names, arguments.log_level)
     description = discovery.describe(folder, service_names)
@@ -209,6 +210,8 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
                 continue
         numbers = range(1, len(folder.ports[service.name]) + 1)
         children[service.name] = [_child(folder, service, number, log_level, program) for number in numbers]
+        for number, child in enumerate(children[service.name], 1):
+            child.prepare = partial(up_format.prepare, folder, service.name, number)
     # A replica or a sentinel that finds a Redis server absent tries again only a second later.
     servers = children.get("redis", [])
     for child in servers[1:]:

@@ -39,8 +39,6 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "node.data_dir": "data",
         "kv.cluster": "up",
         "kv.cluster_key": os.path.relpath(layout.key, layout.folder),
-        # Snapshots have the ports of an earlier start.
-        "kv.override_addresses": True,
     }
     if options.bind != options.host:
         values["kv.listen.client"] = f"{options.bind}:{layout.ports['client']}"
@@ -130,7 +128,7 @@ SERVICE = Service(
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
-    managed=r"node\.(id|data_dir)|cluster(_key)?|join|override_addresses|(members|listen)(\..*)?",
+    managed=r"node\.(id|data_dir)|cluster(_key)?|(members|listen)(\..*)?",
     credentials=lambda layout: layout.credentials("kv"),
     measure=LagMeasure("entries", _progress),
 )

@@ -11,7 +11,7 @@ from pathlib import Path
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.consensus import superblock
-from quorate.consensus.paxos import host, journal, offline, snapshots
+from quorate.consensus.paxos import host, journal, offline
 from quorate.errors import QuorateError, StorageError, UsageError
 from quorate.kafka.config import parser, variables
 from quorate.kafka.config.server import ServerConfig
@@ -22,7 +22,9 @@ from quorate.kafka.quorum import kraft_import, member
 from quorate.node.kafka.export_state import GUARD, require_no_export
 from quorate.node.kafka.process import lock
 from quorate.node.maintenance.backup import sync
+from quorate.node.maintenance.store_directory import locked
 from quorate.node.store import config as nodeconfig
+from quorate.node.store import directory
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, switch_to_owner
 from quorate.zookeeper.config import environment as zoocfg
@@ -30,17 +32,21 @@ from quorate.zookeeper.persistence.txn_log import FOLDER
 
 
 def kv(file: str) -> str:
-    """Set aside the logs of a member of the store, and return a one-line summary. Raises UsageError or StorageError."""
+    """Set aside a store member's data, and make it a joiner. Return a summary. Raises UsageError or StorageError."""
     config = nodeconfig.load(file)
-    if len(config.members) == 1:
-        raise UsageError(
-            f"{file}: kv.members has no other member to take a history from; list them, and set join = true"
-        )
-    switch_to_owner(config.data_dir)
-    with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
-        disk.lock()
-        # The superblock comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, snapshots.FOLDER, superblock.FILE), host.JOINING)
+    directory.require_others(config)
+    if not directory.has_data(config) and not os.path.lexists(f"{config.data_dir}/{directory.FILE}"):
+        directory.check_owner(config)  # It explains that the directory is not formatted.
+    with locked(config):
+        summary = set_kv_aside(config)
+        directory.create(config, joins=True)
+    return summary
+
+
+def set_kv_aside(config: nodeconfig.KvConfig) -> str:
+    """Leave the locked directory of a store's member unformatted. Return and raise as ``kv`` does."""
+    # The identity comes first: without it, the member does not start on a part of its files.
+    return _set_aside(config.data_dir, (directory.FILE, *directory.DATA))
 
 
 def zookeeper(file: str) -> str:
@@ -159,18 +165,13 @@ def _rejoin_logs(config: ServerConfig) -> int:
     return marked
 
 
-def _set_aside(folder: str, names: Iterable[str], marker: str = "") -> str:
-    """Create the file ``marker``, and move these entries of ``folder`` into a new subdirectory, in order.
-
-    Raises UsageError or StorageError.
-    """
+def _set_aside(folder: str, names: Iterable[str]) -> str:
+    """Move these entries of ``folder`` into a new subdirectory, in order. Raises UsageError or StorageError."""
     present = [name for name in names if os.path.lexists(f"{folder}/{name}")]
     if not present:
         raise UsageError(f"{folder}: there is no history to set aside")
     target = next(path for number in count(1) if not os.path.lexists(path := f"{folder}/set-aside-{number}"))
     with _storage_errors(folder):
-        if marker:
-            _mark(folder, marker)
         os.mkdir(target)
         for name in present:
             os.rename(f"{folder}/{name}", f"{target}/{name}")

@@ -20,9 +20,12 @@ from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.node.maintenance.backup import opened, sync, write
+from quorate.node.maintenance.rejoin import set_kv_aside
+from quorate.node.maintenance.store_directory import locked
 from quorate.node.store import config as nodeconfig
+from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
-from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
+from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
@@ -34,7 +37,6 @@ from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _PROBE_TIMEOUT: Final = 2 * SECOND
-_NO_DATA: Final = frozenset((LOCK_FILE, "lost+found"))
 
 
 def restore(service: str, file: str, backup: str, restored: int) -> str:
@@ -43,7 +45,8 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     Args:
         service: ``zookeeper`` or ``kv``.
         file: The new member's configuration file.
-        backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file.
+        backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file, and for the store
+            the member's own data directory.
         restored: How often this backup or a later one has been restored before.
 
     Raises:
@@ -56,10 +59,10 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
 
 
-def _require_empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
-    """Raise UsageError if ``folder`` contains anything other than ``but``."""
+def _require_empty(folder: str) -> None:
+    """Raise UsageError if ``folder`` contains anything."""
     try:
-        there = sorted(set(os.listdir(folder)) - set(but))
+        there = sorted(os.listdir(folder))
     except FileNotFoundError:
         return
     if there:
@@ -105,7 +108,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     """Restore a ZooKeeper member. Zxids and versions are bumped ``times`` times, so that no two restores share any."""
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
-        _require_empty(os.path.join(folder, FOLDER), ())
+        _require_empty(os.path.join(folder, FOLDER))
     _require_stopped([address for server in config.ensemble.servers for address in server.election_addresses])
     if os.path.isdir(backup):
         tree, warning = _read_folder(backup), ""
@@ -149,7 +152,17 @@ def _read_folder(backup: str) -> DataTree:
 def _kv(file: str, backup: str, times: int) -> str:
     """Restore a member of the key-value store. ``times`` is as in ``_zookeeper``."""
     config = nodeconfig.load(file)
-    _require_empty(config.data_dir)
+    in_place = os.path.realpath(backup) == os.path.realpath(config.data_dir)
+    # A joiner that has never received a log has nothing to lose.
+    if (
+        not in_place
+        and directory.has_data(config)
+        and ((identity := directory.read(config)) is None or identity.logged)
+    ):
+        remedy = f"Run {directory.command(config, 'rejoin kv')}" if len(config.members) > 1 else "Move it away"
+        raise UsageError(
+            f"{config.data_dir} has data, but a backup is restored to an empty data folder. {remedy} first"
+        )
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     with opened(backup) as disk:
         # A copy of a member's directory has the entries after the snapshot in its journal.
@@ -165,8 +178,12 @@ def _kv(file: str, backup: str, times: int) -> str:
         machine.apply(command)
     for _ in range(times):
         renew(machine)
-    with _atomic_folder(config.data_dir, snapshots.FOLDER) as folder:
-        asyncio.run(_write(folder, config, _new_history(history, times, config), machine))
+    with locked(config):
+        with _atomic_folder(config.data_dir, snapshots.FOLDER) as folder:
+            asyncio.run(_write(folder, config, _new_history(history, times, config), machine))
+            if directory.has_data(config) or os.path.lexists(os.path.join(config.data_dir, directory.FILE)):
+                set_kv_aside(config)
+        directory.create(config, joins=False, restored=True)
     return f"{config.data_dir}: {len(machine.store.current)} keys; revisions continue after {machine.store.revision}"
 
 

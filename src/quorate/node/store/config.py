@@ -10,10 +10,8 @@ A node is a member of the key-value store. Paths are relative to the file::
     [kv]
     cluster = "orders"              # members of a cluster with another name are rejected
     cluster_key = "cluster.key"     # authenticates members to each other (``quorate member key``)
-    join = false                    # true for a member that will be added to a running cluster
-    override_addresses = false      # true if the addresses in [[kv.members]] replace the stored ones
 
-    [[kv.members]]                  # the initial members of the cluster, including this one
+    [[kv.members]]                  # the members of the cluster, including this one
     id = 1
     peer = "10.0.0.1:7001"          # for the other members
     client = "10.0.0.1:7002"        # for clients of the store
@@ -67,8 +65,6 @@ class KvConfig(NamedTuple):
     cluster: str = "quorate"
     cluster_key: str = ""
     """The path of the key file, or empty if the cluster has no key."""
-    join: bool = False
-    override_addresses: bool = False
     accept_quorum: int = 0
     heartbeat_ms: int = 0
     """0 derives it from the election timeout."""
@@ -83,8 +79,16 @@ class KvConfig(NamedTuple):
     tls: TlsConfig | None = None
     hosts: Sequence[str] = ()
     """The host names by which clients reach the node over HTTP, besides those in ``members``."""
-    rejoin: str = "quorate rejoin kv FILE.toml"
-    """The command that sets a member's history aside, for messages."""
+    directory: str = ""
+    """The id of the data directory. This field and the following ones do not come from the file."""
+    join: bool = False
+    """Whether a Consul server is still to be added."""
+    moved: bool = False
+    """Whether the addresses in ``members`` have priority over those in the log."""
+    rejoin: str = ""
+    """The command that sets the member's history aside, for messages."""
+    recover: str = ""
+    """The sentence that tells what to do if most members have lost their data."""
 
     @property
     def myself(self) -> PaxosMember:
@@ -158,8 +162,6 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         members,
         cluster=table.text("cluster", default.cluster),
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
-        join=table.boolean("join", False),
-        override_addresses=table.boolean("override_addresses", False),
         accept_quorum=accept_quorum,
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,

@@ -7,14 +7,15 @@ from functools import partial
 from typing import Any
 
 from quorate.common.address import split_host_port
+from quorate.common.disk import Remove, Rename, Sync, Write
 from quorate.common.environment import Environment, Listener
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.state_machine import LogReplica
-from quorate.errors import UsageError
+from quorate.errors import StorageError, UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
 from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
@@ -25,12 +26,13 @@ from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
+from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
 from quorate.node.store.tls import NodeTls
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
-from quorate.runtime.disk.secret_files import KeyFile, describe_access_error
+from quorate.runtime.disk.secret_files import KeyFile
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.process.usage import usage
@@ -52,7 +54,7 @@ class StorePart:
         members_env: The environment for connections between members.
         config: The member's settings.
         backlog: The queue in which large responses are built.
-        report_role: Called with the member's role whenever a leader changes.
+        report_role: Called with the member's role whenever the leader, the readiness or the members change.
         open_disk: Opens the data directory, if it does not consist of files.
     """
 
@@ -92,7 +94,7 @@ class StorePart:
             snapshots,
             host_settings(config, self._keys),
             self._service,
-            self._fail,
+            self.fail,
             self._role_changed,
         )
         self.host.start()
@@ -112,11 +114,9 @@ class StorePart:
             self._report_role(ELECTING)
 
     def members(self) -> list[PaxosMember]:
-        """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
+        """Return the current members."""
         assert self.host is not None
-        configured = {(member.sid, member.addresses[PEER]): member for member in self._config.members}
-        members = map(self.host.settings.resolve, self.host.group.peer.members)
-        return [configured.get((member.sid, member.addresses.get(PEER, "")), member) for member in members]
+        return [*map(self.host.resolve, self.host.group.peer.members)]
 
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None
@@ -127,7 +127,7 @@ class StorePart:
             "ballot": self.host.group.peer.acceptor.promised,
         }
 
-    def _fail(self, reason: str) -> None:
+    def fail(self, reason: str) -> None:
         log.error("%s", reason)
         self._env.end(1)
 
@@ -148,13 +148,16 @@ class KvProcess:
         self._config = config
         self._listeners: list[Listener] = []
         tls = self._tls = NodeTls(env, config.tls)
-        try:
-            os.makedirs(config.data_dir, exist_ok=True)
-        except OSError as error:
-            raise UsageError(
-                f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
-            ) from None
-        store = self._store = StorePart(env, tls.members, config, Backlog(env), env.report_role)
+        identity = self._identity = directory.check(config)
+        self._warning = ""
+        advice = directory.restore_advice(config if identity.logged else config._replace(data_dir="SURVIVOR_DATA_DIR"))
+        member = config._replace(
+            directory=identity.directory,
+            moved=identity.moved,
+            rejoin=directory.command(config, "rejoin kv").strip("`"),
+            recover=f"If most members have lost their data for good, choose the one with the longest log, {advice}",
+        )
+        store = self._store = StorePart(env, tls.members, member, Backlog(env), self._role_changed)
         assert store.host is not None
         self._administration = AdminApi(store.host)
         self._metrics = Metrics(store.host, store.kv_server, store.disks[0].syncs, usage)
@@ -172,6 +175,29 @@ class KvProcess:
             self.stop(lambda: None)
             raise
         exposure.warn(open_ports(config))
+
+    def _role_changed(self, role: str) -> None:
+        """Report the role, and record the members of the log in the directory's identity."""
+        self._env.report_role(role)
+        host = self._store.host
+        assert host is not None
+        if not host.group.peer.acceptor.log.last or not host.group.peer.members:
+            return
+        identity = self._identity.having_logged(host.group.peer.members)
+        if identity != self._identity:
+            self._identity, new = identity, directory.NEW_FILE
+            self._store.disks[1].submit(
+                [Remove(new), Write(new, 0, [identity.pack()]), Sync(new), Rename(new, directory.FILE), Sync("")],
+                self._written,
+            )
+        if host.ready and not identity.moved:
+            before, self._warning = self._warning, directory.differences(self._config, identity.logged[-1])
+            if self._warning not in ("", before):
+                log.warning("%s", self._warning)
+
+    def _written(self, error: StorageError | None) -> None:
+        if error is not None:
+            self._store.fail(str(error))
 
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS:
@@ -204,12 +230,9 @@ def open_ports(config: KvConfig) -> Iterator[OpenPort]:
 
 
 def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
-    members = config.members
-    if config.join:
-        members = tuple(member for member in members if member.sid != config.sid)
     return HostSettings(
         config.sid,
-        members,
+        [member for member in config.members if not config.join or member.sid != config.sid],
         config.address("peer"),
         cluster=config.cluster,
         accept_quorum=config.accept_quorum,
@@ -223,6 +246,8 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         preallocate=config.journal_segment_mib << 18,
         folder=config.data_dir,
         keys=keys,
-        override_addresses=config.override_addresses,
+        directory=config.directory,
+        override_addresses=config.moved,
         rejoin=config.rejoin,
+        recover=config.recover,
     )

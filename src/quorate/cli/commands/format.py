@@ -1,0 +1,32 @@
+"""``quorate format``: prepares an empty data directory for a founder or a joiner (decision 51)."""
+
+import argparse
+
+from quorate.cli import output
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
+    kv = services.add_parser("kv", help="format the directory of a member of a key-value store")
+    kv.add_argument("config", metavar="FILE.toml", help="the member's configuration file")
+    kv.set_defaults(action=_kv)
+    for sub in (kv,):
+        purpose = sub.add_mutually_exclusive_group(required=True)
+        purpose.add_argument(
+            "--new-cluster", action="store_true", help="for the first start of a cluster that has never run"
+        )
+        purpose.add_argument("--join", action="store_true", help="for a replaced disk, or a member that is being added")
+        output.add_argument(sub)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Format the directory, and return 0. Raises UsageError or StorageError."""
+    summary = arguments.action(arguments)
+    output.print_result(arguments, summary, {"summary": summary})
+    return 0
+
+
+def _kv(arguments: argparse.Namespace) -> str:
+    from quorate.node.maintenance.store_directory import format_member
+
+    return format_member(arguments.config, arguments.join)
