@@ -34,7 +34,7 @@ MemberList = dict[str, dict[str, str]]
 
 
 class Identity(NamedTuple):
-    """What a directory knows about its member without reading the log."""
+    """The facts about a member that its directory has outside the log."""
 
     member: int
     cluster: str
