@@ -6,4 +6,6 @@
     volumes     the folders of the members, and which items their files contain
     model       the steps, the invariants, and the repair by following the messages
     machine     the Hypothesis state machine that chooses the steps
+    system      processes, ports and slow links
+    servers     the base of the drivers: store, kafka, zookeeper and consul
 """

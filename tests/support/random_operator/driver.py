@@ -20,8 +20,6 @@ class Driver(ABC):
     """The names of each member's volumes."""
     unsupported: frozenset[str] = frozenset()
     """The kinds of steps that the service does not have."""
-    votes_when_empty = False
-    """Whether a member with an empty volume formats it as a founder, as in ZooKeeper and in Kafka's images."""
     lost_quorum = r"quorate restore"
     """A pattern in the message that sends the operator to :meth:`recover`."""
 
@@ -35,6 +33,10 @@ class Driver(ABC):
 
     def volume(self, node: int, name: str) -> Path:
         return self.machine(node) / name
+
+    def empty_members_vote(self, count: int) -> bool:
+        """Return whether so many members with empty volumes take part in a quorum, as those of the original do."""
+        return False
 
     # ---- The cluster
 
@@ -92,7 +94,7 @@ class Driver(ABC):
 
     @abstractmethod
     def read(self, node: int, items: Collection[str]) -> dict[str, bool]:
-        """Read consistently through a member. Return whether each item exists, and leave out those without a response."""
+        """Read through a member. Return whether each item exists, and leave out those without a response."""
 
     # ---- What the operator does
 
@@ -111,6 +113,10 @@ class Driver(ABC):
     @abstractmethod
     def shrink(self, node: int) -> None:
         """Remove a member from a green cluster as the documentation says, and stop it."""
+
+    def rebalance(self) -> None:
+        """Give the members that an edit has added their replicas, if the service does not do that by itself."""
+        return
 
     def recover(self, survivor: int) -> None:
         """Follow the runbook for a lost quorum, with the data of one member. All members are stopped."""

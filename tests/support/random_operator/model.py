@@ -14,8 +14,8 @@ from tests.support.random_operator.volumes import Volumes
 
 MEMBERS_MAX = 5
 _REPAIR_ROUNDS = 12
-_COMMAND = re.compile(r"`((?:quorate|kafka-)[^`]+)`")
-_OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage")
+_COMMAND = re.compile(r"`((?:quorate |kafka-|mv )[^`]+)`")
+_OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage|mv ")
 _FOUNDS = re.compile(r"--new-cluster|--standalone|--initial-controllers")
 _CHANGES_MEMBERS = re.compile(r"quorate member |kafka-metadata-quorum")
 
@@ -179,7 +179,7 @@ class Operator:
         self._damaged.add(node)
         # Exemption: the operator has destroyed the last copy.
         self.acknowledged -= existed - self.volumes.all_items()
-        voters = set(self.driver.members) - (set() if self.driver.votes_when_empty else self._empty)
+        voters = set(self.driver.members) - (set() if self.driver.empty_members_vote(len(self._empty)) else self._empty)
         held = {voter: self.volumes.mounted_items(voter) for voter in voters}
         for item in self.acknowledged:
             lacking = {voter for voter in voters if item not in held[voter]}
@@ -190,10 +190,13 @@ class Operator:
 
     def write(self) -> None:
         self._writes += 1
-        items = self.driver.write(self._writes)
-        if self._is_sound() and not items:
-            assert self.driver.wait(lambda: bool(self.driver.write(self._writes))), "a green cluster takes no write"
-            items = {f"item-{self._writes:04}"}
+        items: set[str] = set()
+
+        def is_written() -> bool:
+            items.update(self.driver.write(self._writes))
+            return f"item-{self._writes:04}" in items or not self._is_sound()
+
+        assert self.driver.wait(is_written), "a green cluster takes no write"
         # Exemption: the writes to a second history are given up with it.
         if not self._forked:
             self.acknowledged |= items
@@ -279,9 +282,6 @@ class Operator:
         del self._started[node]
         self.driver.members.remove(node)
         self.driver.shrink(node)
-        # Exemption: the operator has removed the only replica.
-        gone = self.acknowledged - self.volumes.all_items()
-        self.acknowledged -= {item for item in gone if item.startswith("single")}
 
     def _configure(self, *moved: int) -> None:
         self.driver.configure(*moved)
@@ -317,11 +317,16 @@ class Operator:
             assert driver.wait(lambda: bool(self._advice()) or self._has_exited() or driver.green()), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
+            if self._advice() and not self._has_exited():
+                driver.settle()
             if not (advice := self._advice()) and driver.green():
                 break
             done += self._follow(advice)
         else:
             raise AssertionError(f"the remedies do not help: {done}")
+        if self._edited:
+            driver.rebalance()
+            self._await_green()
         for node in self._damaged:
             replicated = {item for item in self._started[node] & self.acknowledged if not item.startswith("single")}
             lacking = replicated - self.volumes.mounted_items(node)
