@@ -13,6 +13,20 @@ from tests.support.random_operator.driver import Driver
 from tests.support.random_operator.model import Operator, Step
 
 
+def choose(operator: Operator, choice: Random) -> None:
+    """Apply a possible step. Often also start its member, and write."""
+    possible = operator.possible()
+    # The kind comes first, so that one with many arguments is not more likely than others.
+    kind = choice.choice(sorted({step.kind for step in possible}))
+    step = choice.choice([step for step in possible if step.kind == kind])
+    operator.apply(step)
+    start = Step("start", step.node)
+    if kind not in ("stop", "kill") and choice.random() < 0.7 and start in operator.possible():
+        operator.apply(start)
+    if choice.random() < 0.5:
+        operator.apply(Step("write"))
+
+
 class RandomOperator(RuleBasedStateMachine):
     """Applies possible steps, with writes in between, and ends with a repair."""
 
@@ -27,17 +41,8 @@ class RandomOperator(RuleBasedStateMachine):
 
     @rule(choice=st.randoms(use_true_random=True))
     def step(self, choice: Random) -> None:
-        """Choose the kind first, so that a kind with many arguments is not more likely than others."""
-        possible = self._operator.possible()
-        kind = choice.choice(sorted({step.kind for step in possible}))
-        step = choice.choice([step for step in possible if step.kind == kind])
         self._failed = True
-        self._operator.apply(step)
-        start = Step("start", step.node)
-        if kind not in ("stop", "kill") and choice.random() < 0.7 and start in self._operator.possible():
-            self._operator.apply(start)
-        if choice.random() < 0.5:
-            self._operator.apply(Step("write"))
+        choose(self._operator, choice)
         self._failed = False
 
     def teardown(self) -> None:
@@ -71,4 +76,4 @@ def explore(
         report_multiple_bugs=False,
         database=None,
     )
-    run_state_machine_as_test(lambda: RandomOperator(make, finished), settings=options)  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(lambda: RandomOperator(make, finished), settings=options)  # type: ignore[arg-type]
