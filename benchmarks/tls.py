@@ -23,6 +23,7 @@ from typing import NamedTuple
 import trustme
 from kafka import KafkaProducer
 from kafka.admin import KafkaAdminClient, NewTopic
+from tests.support.kafka import format_file
 from tests.support.kv_cluster import format_store
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import create_body, path_watch_body, set_body
@@ -190,6 +191,8 @@ def servers(folder: Path) -> Iterator[list[Port]]:
             (folder / name).write_text("\n".join(line.strip() for line in text.splitlines()) + "\n")
             if name in subcommands:
                 format_store(folder / name)
+            elif name == "kafka":
+                format_file(folder / name)
             command_line = [sys.executable, "-m", "quorate", subcommands.get(name, name), str(folder / name)]
             running[name] = ServerProcess(command_line, folder / f"{name}.log")
             running[name].start()

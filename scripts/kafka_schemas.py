@@ -51,7 +51,7 @@ AREAS = {
     "records": (
         "Records of internal topics and control batches, and the consumer protocol's subscriptions and assignments",
         "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker "
-        "SnapshotHeaderRecord SnapshotFooterRecord VotersRecord "
+        "SnapshotHeaderRecord SnapshotFooterRecord KRaftVersionRecord VotersRecord "
         "OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue "
         "ConsumerGroupCurrent* ConsumerGroupMember* ConsumerGroupMetadata* ConsumerGroupTarget* "
         "TransactionLogKey TransactionLogValue",

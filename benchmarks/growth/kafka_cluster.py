@@ -18,6 +18,7 @@ def running(measurement: Measurement, folder: Path, settings: Mapping[str, str])
     cluster = Cluster(OURS, folder, 3, {"min.insync.replicas": "2", **settings})
     try:
         for node in cluster.nodes:
+            node.format()
             node.process.command = [sys.executable, "-m", "quorate", "kafka", str(node.config)]
             measurement.attach(node.process)
             node.process.start()

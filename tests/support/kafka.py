@@ -21,6 +21,8 @@ from types import TracebackType
 
 from tests.support.processes import QUICK_JAVA, ROOT, SMALL_JAVA, ServerProcess, free_ports, wait_until
 
+from quorate.errors import QuorateError
+
 OURS, APACHE = "quorate", "apache"
 LIBRARY = ROOT / ".deps" / "kafka" / "lib"
 SOURCES = Path(__file__).with_name("kafka_java")
@@ -57,6 +59,20 @@ def java(main: str, *arguments: str, options: Sequence[str] = TOOL_JAVA) -> list
     return ["java", *options, "-cp", classpath(), main, *arguments]
 
 
+def format_file(file: Path, *, joins: bool = False, cluster_id: str = CLUSTER_ID) -> None:
+    """Format the unformatted directories of a server.properties in this process, which is faster than the command.
+
+    Formatted directories decide the cluster id.
+    """
+    from quorate.kafka.storage_format import FormatPlan
+    from quorate.node.kafka import directories
+    from quorate.node.maintenance.format_kafka import load
+
+    config = load(str(file))
+    plan = FormatPlan(directories.survey(config).cluster_id or cluster_id, joins)
+    directories.format_directories(config, plan if joins else directories.as_image(config, plan))
+
+
 class Node:
     """A broker, a controller, or both. ``number`` is its node.id."""
 
@@ -70,6 +86,8 @@ class Node:
         self.config = folder / f"{number}.properties"
         self._log = folder / f"{number}.log"
         self._prefix = list(prefix)
+        self.formats = True
+        """Whether ``start`` formats empty directories as those of a founder, as Bitnami's image does."""
         self._options: Sequence[str] = ()
         self.process = ServerProcess([], self._log, self._prefix)
 
@@ -81,9 +99,16 @@ class Node:
         self.config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         self._options = options
 
+    def format(self, *, joins: bool = False, cluster_id: str = CLUSTER_ID) -> None:
+        """Format the directories that are not formatted."""
+        format_file(self.config, joins=joins, cluster_id=cluster_id)
+
     def start(self, *arguments: str) -> None:
         """Start the node. ``arguments`` are options of ``quorate kafka``."""
         if self.kind == OURS:
+            if self.formats:
+                with contextlib.suppress(QuorateError):  # The node reports it.
+                    self.format()
             command = [sys.executable, "-m", "quorate", "kafka", *arguments, str(self.config)]
         elif (self.folder / "data" / "meta.properties").exists():
             command = java("kafka.Kafka", str(self.config), options=self._options)

@@ -12,16 +12,20 @@ from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import Network, NetworkConditions
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
+from lab.simulation.kafka.formatting import format_files
 from quorate.common.disk import LogDisk
 from quorate.common.environment import Connection
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import Listener, ServerConfig
+from quorate.kafka.log.meta_properties import PROPERTIES
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
+from quorate.kafka.storage_format import FormatPlan
 
 PORT = 9092
 CONTROLLER_PORT = 9093
+CLUSTER_ID = "q1Z3aUprQ2mPq5ZJ3wYt7A"
 
 
 class Client:
@@ -114,7 +118,7 @@ class Nodes:
         """The reason for each node that stopped by itself."""
         self._count = count
         self._first_broker = count + 1 if separate else 1
-        self._starts = 0
+        self._starts = self._formats = 0
         self._files: dict[tuple[int, str], VirtualFiles] = {}
         self._disks: dict[int, list[VirtualDisk]] = {}
         self._client = Machine("client", "10.0.1.1", self.scheduler, self.network, RandomStream(seed, "client"), self)
@@ -150,7 +154,15 @@ class Nodes:
             values=self.values,
         )
 
+    def format(self, node: int, plan: Format) -> None:
+        """Format those directories of a stopped node that are not formatted."""
+        self._formats += 1
+        format_files(self.config(node), plan, partial(self.files, node), Random(f"{self.seed} {self._formats}"))
+
     def start(self, node: int) -> None:
+        """Start a node. As Bitnami's image does, first format its empty directories as those of a founder."""
+        if not all(self.files(node, folder).exists(PROPERTIES) for folder in self.config(node).directories):
+            self.format(node, FormatPlan(CLUSTER_ID))
         self._starts += 1
         machine = self.machines[node]
         env = machine.start(Random(f"{self.seed} {self._starts}"))

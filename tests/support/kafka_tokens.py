@@ -11,7 +11,7 @@ from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.support.kafka import CLUSTER_ID, OURS, java
+from tests.support.kafka import CLUSTER_ID, OURS, format_file, java
 from tests.support.kafka_wire import Wire
 from tests.support.key_stores import replaced
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
@@ -101,6 +101,7 @@ class TokenNode:
             """
         )
         if kind == OURS:
+            format_file(file)
             command = [sys.executable, "-m", "quorate", "kafka", str(file)]
         else:
             allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={self.issuer.url}"

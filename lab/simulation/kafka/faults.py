@@ -46,9 +46,10 @@ class Nemesis(nemesis.Nemesis):
     _draw_wipe = nemesis.Nemesis._draw_crash
 
     def _wipe(self, sid: int, down: int) -> None:
-        """Replace the log disk with an empty one."""
+        """Replace the log disk with a new one, and format it."""
         self._cluster.kill(sid, powered=True, reason="its logs are gone")
         self._world.disks[sid].logs.wipe()
+        self._world.format(sid, joins=True)
         self._restart_after(sid, down)
 
     # ---- damaged files

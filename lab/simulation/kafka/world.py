@@ -13,6 +13,7 @@ The nemesis stays within these limits (``may_lose``, ``may_stop_uncleanly``), so
 """
 
 from functools import partial
+from random import Random
 from typing import Any, Final
 
 from lab.simulation.engine import trace as kinds
@@ -25,6 +26,7 @@ from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from lab.simulation.engine.network import ConnectionEnd
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.kafka.byzantine import FetchForger
+from lab.simulation.kafka.formatting import format_files
 from lab.simulation.kafka.trace_format import kafka_formatters
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
@@ -35,6 +37,7 @@ from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.member import FOLDER
+from quorate.kafka.storage_format import FormatPlan
 
 TOPIC: Final = "t"
 PORT: Final = 9092
@@ -58,7 +61,7 @@ _DISKS: Final = 6
 
 
 class NodeVolumes(Volumes):
-    """One volume for each directory that a node opens. The directory for Apache Kafka's metadata is never written."""
+    """One volume for each directory that a node opens."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
@@ -76,6 +79,7 @@ class NodeVolumes(Volumes):
             for name, volume in files.items()
         }
         self._opened = dict.fromkeys(files, 0)
+        self.by_folder = files
         self.logs = files[LOGS]
         super().__init__(machine, list(files.values()), [disk for disks in self._by_folder.values() for disk in disks])
 
@@ -147,6 +151,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
             if self._wrong_clock and sid == self.nodes[seed % len(self.nodes)]:
                 machine.wall_offset_ms = 8 * _DAY_MS
             self.register_member(sid, machine, NodeVolumes(self, sid, machine))
+            self.format(sid, joins=False)
         if "liar" in options["enabled"]:
             self.network.on_connection = self._on_connection
 
@@ -159,6 +164,11 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
 
     def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> NodeIncarnation:
         return NodeIncarnation(self, sid, env)
+
+    def format(self, sid: int, *, joins: bool) -> None:
+        """Format a stopped node's empty directories."""
+        random = Random(f"{self.seed} {sid} {self.scheduler.now}")
+        format_files(self.config(sid), FormatPlan("cluster", joins), self.disks[sid].by_folder.__getitem__, random)
 
     def config(self, sid: int) -> ServerConfig:
         options = self.options

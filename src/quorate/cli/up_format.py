@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from quorate.cluster.data_dir import DataFolder
-from quorate.cluster.services import SERVICES
+from quorate.cluster.services import HOST, SERVICES
 from quorate.errors import QuorateError
 
 
@@ -49,5 +49,26 @@ def _prepare_kv(file: str, files: Sequence[str]) -> None:
         directory.create(member, joins=True)
 
 
+def _prepare_kafka(file: str, files: Sequence[str]) -> None:
+    """Format a deleted member as a joiner. If no member has the metadata of a cluster, format all as founders."""
+    if os.path.exists(os.path.join(os.path.dirname(file), "data", "meta.properties")):
+        return
+    from quorate.common import properties
+    from quorate.common.settings import IgnoredSettings, from_properties
+    from quorate.kafka.config import parser
+    from quorate.kafka.storage_format import FormatPlan
+    from quorate.node.kafka import directories
+
+    configs = {
+        each: parser.build(from_properties(properties.read(each), each), each, HOST, {}, IgnoredSettings())
+        for each in files
+    }
+    members = [*map(directories.survey, configs.values())]
+    cluster_id = max(member.cluster_id for member in members) or directories.new_cluster_id()
+    joins = any(member.has_metadata for member in members)
+    for each in [file] if joins else files:
+        directories.format_directories(configs[each], FormatPlan(cluster_id, joins))
+
+
 _FOUND: dict[str, Callable[[str], None]] = {"kv": _found_kv}
-_PREPARE: dict[str, Callable[[str, Sequence[str]], None]] = {"kv": _prepare_kv}
+_PREPARE: dict[str, Callable[[str, Sequence[str]], None]] = {"kv": _prepare_kv, "kafka": _prepare_kafka}

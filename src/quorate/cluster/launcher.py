@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import NoReturn, Protocol
 
-from quorate.runtime.process import syscalls
+from quorate.runtime.process import file_limits, syscalls
 
 _QUORATE = [sys.executable, "-m", "quorate"]
 _SERVERS = {
@@ -141,6 +141,7 @@ def _reset(name: str, log: int, environment: Mapping[str, str], inherited: Seque
     os.dup2(log, 2)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     sys.stdin, sys.stdout, sys.stderr = sys.__stdin__, sys.__stdout__, sys.__stderr__
+    file_limits.release()
     for descriptor in map(int, os.listdir(syscalls.DESCRIPTORS)):
         if descriptor > 2 and descriptor not in inherited:
             with contextlib.suppress(OSError):  # the listing's own descriptor is closed already

@@ -1,16 +1,16 @@
 """The start-up checks of ``log.dirs`` and ``metadata.log.dir``: the node and the cluster that they belong to.
 
-Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also rejects a directory that was never
-formatted. Quorate formats such a directory, unless it holds partitions.
+Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). A directory that is missing or empty is
+refused, because its volume may not be mounted. A log directory that cannot be read starts offline.
 """
 
-from collections.abc import Callable, Mapping
-from hashlib import blake2b
+from collections.abc import Callable, Mapping, Sequence
 from logging import getLogger
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
+from quorate.consensus.paxos.host import JOINING
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, TEMPORARY, parse_folder
 from quorate.kafka.log.meta_properties import (
@@ -20,6 +20,7 @@ from quorate.kafka.log.meta_properties import (
     pack_meta_properties,
     read_meta_properties,
 )
+from quorate.kafka.metadata.checkpoint import BOOTSTRAP
 from quorate.kafka.metadata.position import MetadataPosition, unpack_position_file
 from quorate.kafka.quorum import kraft_import, member
 
@@ -32,85 +33,50 @@ Disks = Callable[[str], LogDisk]
 """Returns a disk on a directory, which is created if it is missing. Each call returns a new disk with its own queue."""
 
 
-class StorageDirectory(NamedTuple):
-    """A log or metadata directory.
-
-    ``identity`` is new if it has no ``meta.properties``. ``failure`` says why it is unusable, and is otherwise None.
-    """
-
-    path: str
-    disk: LogDisk
-    identity: MetaProperties
-    failure: str | None
-
-
-class StorageDirectories:
-    """The node's directories, checked against each other and against the configuration.
+class Survey:
+    """The findings in a node's directories. The constructor reads them.
 
     Attributes:
-        logs: The entries of ``log.dirs``, in order.
-        metadata: A controller's ``metadata.log.dir``, and otherwise None.
-        has_partitions: Whether a directory holds a partition.
+        identities: The ``meta.properties`` of each formatted directory, by path.
+        cluster_id: The cluster that they belong to, or an empty string if there are none.
+        unformatted: The directories without that file. The metadata directory comes first.
+        failures: The reason for each directory that cannot be used.
+        has_metadata: Whether a controller's metadata directory has more than formatting writes.
+        with_partitions: The directories that hold a partition.
         positions: The metadata position of each directory that has one, by path. It is the default one if a directory
             has partitions of an unknown history.
 
     Args:
-        unusable: Log directories that the process could not create or lock, with the reasons.
+        unusable: Log directories that the process could not lock, with the reasons.
 
     Raises:
-        UsageError: The directories contradict each other or the configuration. No file has been changed.
+        UsageError: The directories contradict each other or the configuration.
         StorageError: A controller cannot read ``metadata.log.dir``, or no log directory can be read.
     """
 
-    def __init__(self, env: Environment, disks: Disks, config: "ServerConfig", unusable: Mapping[str, str]) -> None:
-        self._env = env
+    def __init__(self, disks: Callable[[str], Disk], config: "ServerConfig", unusable: Mapping[str, str]) -> None:
         self._config = config
-        paths = [*config.log_dirs, config.metadata_dir] if config.controller else config.log_dirs
-        opened = {path: disks(path) for path in dict.fromkeys(paths)}
-        failures = dict(unusable)
-        self._found: dict[str, MetaProperties] = {}
-        self._with_partitions: list[str] = []
+        self.identities: dict[str, MetaProperties] = {}
+        self.unformatted: list[str] = []
+        self.failures = dict(unusable)
+        self.with_partitions: list[str] = []
         self.positions: dict[str, MetadataPosition] = {}
-        for path, disk in opened.items():
+        for path in config.directories:
             try:
-                if path not in failures:
-                    self._inspect(path, disk)
+                if path not in self.failures:
+                    self._inspect(path, disks(path))
             except StorageError as error:
                 if config.controller and path == config.metadata_dir:
                     raise
-                failures[path] = str(error)
-        if config.broker and failures.keys() >= set(config.log_dirs):
-            raise StorageError(f"no log directory can be used: {'; '.join(failures.values())}")
-        if self._with_partitions and not self._found:
-            # Next to a known directory, it would be a new disk to which partitions were moved. Their topic ids are
-            # checked later.
-            raise UsageError(
-                f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
-                " is unknown: restore the file, or move the partitions away"
-            )
-        self.has_partitions = bool(self._with_partitions)
-        self.cluster_id = self._cluster_id()
-        from_zookeeper = any(identity.version == 0 for identity in self._found.values())
-        if config.controller and (from_zookeeper or list(config.voters) == [config.node_id]):
-            self._require_metadata(disks)
-        folders = {
-            path: StorageDirectory(path, disk, self._identity(path), failures.get(path))
-            for path, disk in opened.items()
-        }
-        self.logs = [folders[path] for path in config.log_dirs]
-        self.metadata = folders[config.metadata_dir] if config.controller else None
-
-    def format_metadata_folder(self, failed: Callable[[str], None]) -> None:
-        """Write ``meta.properties`` to ``metadata.log.dir`` if needed, unless the broker does so as a log directory."""
-        folder = self.metadata
-        if folder is None or not folder.identity.changed or (self._config.broker and folder in self.logs):
-            return
-        temporary = PROPERTIES + TEMPORARY
-        write = Write(temporary, 0, [pack_meta_properties(folder.identity, self._env.wall_ms())])
-        folder.disk.submit(
-            [Remove(temporary), write, Sync(temporary), Rename(temporary, PROPERTIES), Sync("")],
-            lambda error: None if error is None else failed(str(error)),
-        )
+                self.failures[path] = str(error)
+        if config.broker and self.failures.keys() >= set(config.log_dirs):
+            raise StorageError(f"no log directory can be used: {'; '.join(self.failures.values())}")
+        clusters = {identity.cluster_id: path for path, identity in self.identities.items()}
+        if len(clusters) > 1:
+            listed = ", ".join(f"{path} to {cluster}" for cluster, path in clusters.items())
+            raise UsageError(f"the folders belong to several clusters: {listed}")
+        self.cluster_id = next(iter(clusters), "")
+        self.has_metadata = config.controller and _has_run(disks, config.metadata_dir)
 
     def _inspect(self, path: str, disk: Disk) -> None:
         config = self._config
@@ -126,67 +92,133 @@ class StorageDirectories:
         except UsageError as error:
             raise UsageError(f"{path}/{error}") from None
         if partitions:
-            self._with_partitions.append(path)
+            self.with_partitions.append(path)
         if (position := _read_position(path, disk)) is not None:
             self.positions[path] = position
         elif not all(disk.exists(f"{name}/{REJOINED}") for name in partitions):
             self.positions[path] = MetadataPosition()
         if identity is None:
+            self.unformatted.append(path)
             return
         if identity.node_id != config.node_id and (identity.version or identity.node_id >= 0):
             raise UsageError(f"{path}: it belongs to node {identity.node_id}, but node.id is {config.node_id}")
-        for other, known in self._found.items():
+        for other, known in self.identities.items():
             if identity.directory_id and known.directory_id == identity.directory_id:
                 raise UsageError(
                     f"{other} and {path} have the same directory.id {id_text(known.directory_id)} in {PROPERTIES};"
                     " expected a different id for each folder"
                 )
-        self._found[path] = identity
+        self.identities[path] = identity
 
-    def _cluster_id(self) -> str:
-        config = self._config
-        clusters = {identity.cluster_id: path for path, identity in self._found.items()}
-        if len(clusters) > 1:
-            listed = ", ".join(f"{path} to {cluster}" for cluster, path in clusters.items())
-            raise UsageError(f"the folders belong to several clusters: {listed}")
-        cluster_id = next(iter(clusters), config.cluster_id or config.new_cluster_id or _new_cluster(config))
-        if config.cluster_id not in ("", cluster_id):
+    def require_cluster(self, cluster_id: str) -> None:
+        """Raise UsageError if a directory belongs to another cluster."""
+        if self.cluster_id not in ("", cluster_id):
+            path = next(iter(self.identities))
+            raise UsageError(f"{path} belongs to the cluster {self.cluster_id}, and not to {cluster_id}")
+
+    def require_formatted(self) -> None:
+        """Raise UsageError, with the remedy for each possible cause, if a directory is not formatted."""
+        if self.unformatted:
+            remedies = _remedies(self._config, self.cluster_id, self.unformatted)
             raise UsageError(
-                f"{clusters[cluster_id]} belongs to the cluster {cluster_id}, and not to {config.cluster_id}"
+                f"{self.unformatted[0]}/{PROPERTIES} is missing, so {', '.join(self.unformatted)}"
+                f" {'are' if self.unformatted[1:] else 'is'} not formatted. If a volume is not mounted, mount it."
+                f" {remedies}"
             )
-        if not cluster_id or cluster_id != cluster_id.strip() or not cluster_id.isprintable():
-            raise UsageError(f"invalid cluster id {cluster_id!r}, expected printable text without surrounding spaces")
-        return cluster_id
 
-    def _require_metadata(self, disks: Disks) -> None:
-        """Raise UsageError if this controller has partitions but no metadata.
+    def require_startable(self) -> None:
+        """Raise UsageError also if a controller has partitions, but no metadata and no other node that could have it.
 
-        The only controller cannot get the metadata from another node, nor can the nodes of a cluster whose metadata is
-        still in ZooKeeper. They would start an empty cluster.
+        It would start an empty cluster, and set the partitions aside.
         """
-        root = self._config.metadata_dir
-        if not self._with_partitions or disks(f"{root}/{member.FOLDER}").list(""):
+        self.require_formatted()
+        config = self._config
+        from_zookeeper = any(identity.version == 0 for identity in self.identities.values())
+        is_alone = list(config.voters) == [config.node_id]
+        if not (config.controller and self.with_partitions and (from_zookeeper or is_alone)) or self.has_metadata:
             return
-        if not kraft_import.files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
-            if any(identity.version == 0 for identity in self._found.values()):
-                raise UsageError(
-                    f"{self._with_partitions[0]} holds partitions whose metadata is in ZooKeeper ({PROPERTIES} has"
-                    " version 0): migrate the cluster to KRaft with Apache Kafka 3.9 first"
-                )
+        if from_zookeeper:
             raise UsageError(
-                f"{self._with_partitions[0]} holds partitions, but the only controller finds no metadata in"
-                f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the "
-                "partitions away"
+                f"{self.with_partitions[0]} holds partitions whose metadata is in ZooKeeper ({PROPERTIES} has"
+                " version 0): migrate the cluster to KRaft with Apache Kafka 3.9 first"
             )
+        raise UsageError(
+            f"{self.with_partitions[0]} holds partitions, but the only controller finds no metadata in"
+            f" {config.metadata_dir}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the "
+            "partitions away"
+        )
 
-    def _identity(self, path: str) -> MetaProperties:
-        """Return a directory's identity. As in Kafka, a directory that has no id yet gets a random one."""
-        found = self._found.get(path)
+
+class StorageDirectory(NamedTuple):
+    """A log or metadata directory. ``failure`` says why it is unusable, and is otherwise None."""
+
+    path: str
+    disk: LogDisk
+    identity: MetaProperties
+    failure: str | None
+
+
+class StorageDirectories:
+    """The directories of a node that starts. The constructor changes no file, and raises as ``Survey`` does.
+
+    Attributes:
+        logs: The entries of ``log.dirs``, in order.
+        metadata: A controller's ``metadata.log.dir``, and otherwise None.
+        positions: See ``Survey``.
+    """
+
+    def __init__(self, env: Environment, disks: Disks, config: "ServerConfig", unusable: Mapping[str, str]) -> None:
+        self._env = env
+        self._config = config
+        opened = {path: disks(path) for path in config.directories}
+        found = Survey(lambda path: opened.get(path) or disks(path), config, unusable)
+        found.require_startable()
+        self.has_partitions = bool(found.with_partitions)
+        self.cluster_id = found.cluster_id
+        self.positions = found.positions
+        folders = {
+            path: StorageDirectory(path, disk, self._identity(found.identities.get(path)), found.failures.get(path))
+            for path, disk in opened.items()
+        }
+        self.logs = [folders[path] for path in config.log_dirs]
+        self.metadata = folders[config.metadata_dir] if config.controller else None
+
+    def save_metadata_id(self, failed: Callable[[str], None]) -> None:
+        """Store the new id of ``metadata.log.dir``, if it has one, unless the broker does so as a log directory."""
+        folder = self.metadata
+        if folder is None or not folder.identity.changed or (self._config.broker and folder in self.logs):
+            return
+        temporary = PROPERTIES + TEMPORARY
+        write = Write(temporary, 0, [pack_meta_properties(folder.identity, self._env.wall_ms())])
+        folder.disk.submit(
+            [Remove(temporary), write, Sync(temporary), Rename(temporary, PROPERTIES), Sync("")],
+            lambda error: None if error is None else failed(str(error)),
+        )
+
+    def _identity(self, found: MetaProperties | None) -> MetaProperties:
+        """Return a directory's identity. As in Kafka, one that was formatted before Kafka 3.7 gets a random id."""
         if found is not None and found.directory_id:
             return found
         identity = MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
         identity.changed = True
         return identity
+
+
+def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str]) -> str:
+    command = config.format_command
+    is_alone = config.controller and list(config.voters) == [config.node_id]
+    if cluster_id and is_alone and config.metadata_dir in unformatted:
+        return "Otherwise restore it from a backup, because no other controller has the metadata."
+    if cluster_id:
+        return f"If a disk was replaced or a log directory was added, run `{command} --join`."
+    if is_alone:
+        return f"For a new cluster, run `{command} --new-cluster`."
+    new = f"run `{command} --new-cluster` on one controller" if config.controller else "format a controller first"
+    return (
+        f"For a new cluster, {new}, which prints the command for the other nodes. If a disk was replaced or this node"
+        f" is added to a cluster, run `{command} --join --cluster-id ID`, with the cluster.id from another node's"
+        f" {PROPERTIES}."
+    )
 
 
 def _read_position(path: str, disk: Disk) -> MetadataPosition | None:
@@ -197,11 +229,10 @@ def _read_position(path: str, disk: Disk) -> MetadataPosition | None:
     return position
 
 
+def _has_run(disks: Callable[[str], Disk], root: str) -> bool:
+    ours, theirs = (disks(f"{root}/{folder}").list("") for folder in (member.FOLDER, kraft_import.FOLDER))
+    return bool({*ours, *kraft_import.files(theirs)} - {JOINING, BOOTSTRAP})
+
+
 def _holds_metadata(disk: Disk) -> bool:
     return bool(kraft_import.files(disk.list(kraft_import.FOLDER)) or disk.list(member.FOLDER))
-
-
-def _new_cluster(config: "ServerConfig") -> str:
-    """Return the id for a cluster that was never formatted. All its nodes compute the same one."""
-    voters = ",".join(sorted(f"{host}:{port}" for host, port in config.voters.values()))
-    return id_text(blake2b(voters.encode(), digest_size=16).digest())

@@ -64,7 +64,7 @@ class KafkaNode:
         ready: Called when the broker may serve, and again each time it is unfenced or the active controller changes. On
             a controller-only node, it is called when there is an active controller.
         transports: The transports of the listeners. By default, all use ``env``.
-        unusable: Log directories that the process could not create or lock, with the reasons. They start offline.
+        unusable: Log directories that the process could not lock, with the reasons. They start offline.
         thresholds: The load from which the broker delays appends and fetches.
         sweep_max: The number of partitions per metadata entry when a broker leaves or returns.
 
@@ -132,7 +132,7 @@ class KafkaNode:
 
     def start(self) -> None:
         """Start the node. Raises UsageError if a port is unavailable, StorageError or CorruptionError."""
-        self.folders.format_metadata_folder(self._failed)
+        self.folders.save_metadata_id(self._failed)
         self.metadata.start()
         if self.broker is not None:
             self.broker.start()

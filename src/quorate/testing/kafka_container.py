@@ -246,7 +246,7 @@ class KafkaContainer:
 
     # ---- The methods that need a container
 
-    with_cluster_id = _without_effect("with_cluster_id", "the id is derived from the broker's address")
+    with_cluster_id = _without_effect("with_cluster_id", "the id is random")
     with_command = _without_effect("with_command")
     with_name = _without_effect("with_name")
     with_tmpfs_mount = _without_effect("with_tmpfs_mount", "the data is in $TMPDIR")

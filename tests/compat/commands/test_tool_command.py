@@ -229,7 +229,7 @@ def test_the_producer_creates_its_topic_and_splits_keys(both: Both) -> None:
         ("kafka-console-consumer -b k:1 --topic t --group g", "unrecognized arguments: --group g; --help lists"),
         ("kafka-console-consumer -b k:1 --topic t --property print.epoch=true", "print.epoch is not supported"),
         ("kafka-configs -b k:1 --alter --user u --add-config producer_byte_rate=1", "for users, only"),
-        ("kafka-storage format -t id -c file --add-scram x", "unrecognized arguments: --add-scram"),
+        ("kafka-storage format -t id -c file --feature x", "unrecognized arguments: --feature"),
         ("zkCli ls -R /", "supports only these commands"),
     ],
 )
@@ -288,7 +288,7 @@ def test_an_init_container_waits_for_a_node_that_was_formatted(tmp_path: Path) -
     id = tool("kafka-storage random-uuid")[1].strip()
     format = f"kafka-storage format -t {id} -c {cluster.nodes[0].config}"
     status, text = tool(f"{format} --standalone")
-    assert (status, "cannot be used with controller.quorum.voters" in text) == (1, True)
+    assert (status, "cannot specify controller.quorum.voters" in text) == (1, True)
     # The last line for a key counts.
     node = cluster.nodes[0]
     dynamic = f"controller.quorum.voters=\ncontroller.quorum.bootstrap.servers={node.host}:{node.controller_port}"

@@ -3,7 +3,7 @@
 A case in ``corpus/*.yml`` has these fields:
 
 - ``nodes``: each has a ``file`` (after an optional ``base``) or only ``variables``. ``overrides`` are ``--override``
-  options. ``format`` has arguments for kafka-storage; without it, Quorate starts on empty directories. ``number``
+  options. ``format`` has arguments for kafka-storage; without it, Quorate formats its own directories. ``number``
   replaces ``@N@``.
 - ``files``: other files, by path.
 - ``client``: librdkafka's settings. The default is localhost:9092, and the user alice.
@@ -32,7 +32,7 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from tests.support import key_stores
-from tests.support.kafka import APACHE, CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Tools, java, why_no_apache
+from tests.support.kafka import APACHE, CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Tools, format_file, java, why_no_apache
 from tests.support.kafka_round_trip import TOPIC, round_trip
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
@@ -118,7 +118,8 @@ class CorpusNode:
         overrides = [localize(setting) for setting in node.get("overrides", ())]
         self._arguments = [word for setting in overrides for word in ("--override", setting)]
         self.effective = folder / "effective.properties"
-        if "file" in node:
+        self._has_file = "file" in node
+        if self._has_file:
             text = localize(node.get("base", "") + node["file"])
             (folder / "server.properties").write_text(text)
             self._arguments.insert(0, str(folder / "server.properties"))
@@ -137,6 +138,8 @@ class CorpusNode:
         if self._format or kind == APACHE:
             options = ("--cluster-id", CLUSTER_ID, "--config", str(self.effective), *self._format)
             self._tools.run("kafka.tools.StorageTool", "format", *options)
+        elif self._has_file:
+            format_file(self.effective)
         if kind == OURS:
             command = [sys.executable, "-m", "quorate", "kafka", *self._arguments]
         else:

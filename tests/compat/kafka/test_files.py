@@ -39,7 +39,9 @@ class Folder:
         self.loop = asyncio.new_event_loop()
         self.disk = FileDisk(str(path), self.loop)
         self.env = AsyncioEnvironment(self.loop)
-        self.identity = read_meta_properties(self.disk) or MetaProperties(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
+        found = read_meta_properties(self.disk)
+        self.identity = found or MetaProperties(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
+        self.identity.changed = found is None
         self.was_clean = read_clean_shutdown(self.disk) is not None
         settings = LogConfig({name.replace("_", "."): value for name, value in values.items()})
         self.failures: list[str] = []

@@ -13,6 +13,7 @@ import dns.query
 import trustme
 from tests.faults.fuzz.recording import TIMEOUT
 from tests.support.certificates import issue
+from tests.support.kafka import format_file
 from tests.support.kv_cluster import format_store
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -160,6 +161,8 @@ class ExtraNodes:
             file.write_text(_FILES[name].format(**shared, **ports))
             if name == "kv":
                 format_store(file)
+            elif name == "kafka":
+                format_file(file)
             words = _COMMANDS.get(name, name).format(**shared, **ports).split()
             command = [sys.executable, "-m", "quorate", *words, str(file)]
             if name == "sentinel":

@@ -480,6 +480,6 @@ def test_controller_auto_joins_the_quorum(tmp_path: Path, controllers: int) -> N
         for node in {first, broker}:
             node.start()
         cluster.serving()
-        cluster_id = send_request(broker, "Metadata", 9, topics=[])["cluster_id"]
-        second.start(f"--cluster-id={cluster_id}")  # It depends on the ports, and may start with a hyphen.
+        second.format(joins=True)
+        second.start()
         wait_until(lambda: voters() == {first.number, second.number}, TIMEOUT_S, "two voters")

@@ -18,7 +18,7 @@ from tests.integration.kafka.cluster_helpers import (
     state,
 )
 from tests.support import corruption
-from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
+from tests.support.kafka import OURS, Cluster, Node
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED
@@ -105,7 +105,7 @@ def test_node_refuses_to_start_on_inconsistent_directories(single: Cluster, tmp_
     identity = (data / "meta.properties").read_text()
     for name, text in {
         "copy": identity,
-        "foreign": re.sub(r"(cluster|directory)\.id=.*", rf"\1.id={CLUSTER_ID}", identity),
+        "foreign": re.sub(r"(cluster|directory)\.id=.*", r"\1.id=abcdefghijklmnopqrstuv", identity),
     }.items():
         (tmp_path / name).mkdir()
         (tmp_path / name / "meta.properties").write_text(text)

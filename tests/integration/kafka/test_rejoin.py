@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from tests.support.kafka import format_file
 
 from quorate.consensus.paxos.host import JOINING
 from quorate.node.kafka.export_state import GUARD
@@ -13,16 +14,17 @@ class KilledError(Exception):
     pass
 
 
-@pytest.mark.parametrize("syncs", range(6))
+@pytest.mark.parametrize("syncs", range(4))
 def test_interrupted_rejoin_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, syncs: int) -> None:
     folder, file = tmp_path / "__cluster_metadata-0", tmp_path / "server.properties"
-    (folder / "quorate").mkdir(parents=True)
-    (folder / "quorate" / "old").touch()
-    (folder / GUARD).touch()
     file.write_text(
         f"process.roles=controller\nnode.id=1\nlog.dirs={tmp_path}\nlisteners=CONTROLLER://localhost:9093\n"
         "controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@a:9093,2@b:9093,3@c:9093\n"
     )
+    format_file(file)
+    (folder / "quorate").mkdir()
+    (folder / "quorate" / "old").touch()
+    (folder / GUARD).touch()
     remaining = [*range(syncs)]
 
     def sync(_: str) -> None:

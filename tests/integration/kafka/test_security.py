@@ -11,6 +11,7 @@ import trustme
 from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import admin as administration
 from confluent_kafka.admin import AdminClient
+from tests.support.kafka import format_file
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 TIMEOUT_S = 60.0
@@ -63,6 +64,7 @@ class Secured:
                     required user_alice="secret" user_root="secret";
                 """
             )
+            format_file(file)
             self.nodes.append(
                 ServerProcess([sys.executable, "-m", "quorate", "kafka", str(file)], folder / f"{number}.log")
             )

@@ -147,7 +147,7 @@ APACHE = pytest.param(
 
 
 @pytest.mark.parametrize("deployment", [False, APACHE], ids=["quorate", "apache"], indirect=True)
-def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Deployment) -> None:
+def test_single_broker_keeps_the_cluster_id_of_its_disk_or_of_zookeeper(deployment: Deployment) -> None:
     broker = deployment.broker("/apps/kafka", CREATE_TOPICS=f"state:1:1:compact,{TOPIC}:3:1")
     broker.wait_for_log("registering in ZooKeeper")
     deployment.zookeeper.start()
@@ -168,8 +168,12 @@ def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Dep
 
     broker.lose_data()
     second = broker.start().metadata(topic=TOPIC)
-    assert (list(second.brokers), second.cluster_id != first.cluster_id) == ([1001], True)
+    assert (list(second.brokers), second.cluster_id) == ([1001], first.cluster_id)
     assert broker.process.stop() == 0
+
+    identity = broker.data / "meta.properties"
+    identity.write_text(identity.read_text().replace("cluster.id=", "cluster.id=other"))
+    broker.start().assert_refused(f"this ZooKeeper belongs to the cluster {first.cluster_id}")
 
 
 def test_second_broker_is_refused_whether_the_first_runs_or_not(deployment: Deployment, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 import trustme
 from tests.support.certificates import issue
+from tests.support.kafka import format_file
 from tests.support.kv_cluster import format_store
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
@@ -128,6 +129,8 @@ def test_server_warns_of_open_ports(name: str, closed: bool, tmp_path: Path) -> 
     file.chmod(0o600)
     if name == "store":
         format_store(file)
+    elif name == "kafka":
+        format_file(file)
     command = [sys.executable, "-m", "quorate", server.command, str(file)]
     with open(log, "wb") as output:
         process = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
@@ -165,6 +168,8 @@ def test_monitoring_port_is_reported_open_or_rejects_unknown_hosts(name: str, ho
     ports = dict(zip("abc", free_ports(3), strict=True))
     file = tmp_path / "configuration"
     file.write_text(text.format(folder=tmp_path, host=host, **ports))
+    if name == "kafka":
+        format_file(file)
 
     def status(named: str, codings: str = "gzip") -> int:
         """Send a request as Prometheus does. A browser accepts more encodings."""

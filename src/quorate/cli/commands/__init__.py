@@ -94,6 +94,7 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "prepare an empty data directory, for a new cluster or to join one",
             "format kv node.toml --new-cluster",
             "format kv node.toml --join",
+            "format kafka server.properties --new-cluster",
         ),
         "member": (
             "list and change the members of a key-value store or a ZooKeeper ensemble",

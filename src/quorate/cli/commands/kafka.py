@@ -4,6 +4,7 @@ import argparse
 import logging
 import os
 import re
+import shlex
 import socket
 import sys
 from typing import TYPE_CHECKING
@@ -14,7 +15,7 @@ from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError, UsageError
 from quorate.kafka.config import parser as serverfile
 from quorate.kafka.config import zookeeper_mode
-from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.server import ScramUser, ServerConfig
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
 
@@ -42,13 +43,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     strict_config.add_argument(parser)
     parser.add_argument(
-        "--cluster-id",
-        metavar="ID",
-        default=os.environ.get("CLUSTER_ID", ""),
-        help="the cluster ID for unformatted folders (default: $CLUSTER_ID, or derived from the controllers' "
-        "addresses)",
-    )
-    parser.add_argument(
         "--export",
         action="store_true",
         help="instead of serving, convert the folders of this stopped node for use by Apache Kafka 4.4",
@@ -71,13 +65,14 @@ class _Source:
         overrides = serverfile.overrides(arguments.override)
         self._arguments = arguments
         self._image: ImageSettings | None = None
-        self.cluster_id: str = arguments.cluster_id
+        self.cluster_id = ""
+        self.scram_users: list[ScramUser] = []
         if arguments.file is None:
             from quorate.kafka.config import variables
 
             self._image = variables.read(os.environ, overrides, ignored)
             self.settings = self._image.settings
-            self.cluster_id = self.cluster_id or self._image.cluster_id
+            self.cluster_id, self.scram_users = self._image.cluster_id, self._image.scram_users
         else:
             self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
 
@@ -87,18 +82,35 @@ class _Source:
         if image is None:
             config = serverfile.build(settings, self._arguments.file, socket.gethostname(), os.environ, ignored)
         else:
-            from quorate.kafka.config.variables import DEFAULT_CLUSTER_ID
-
             config = serverfile.build(settings, image.file, socket.gethostname(), image.environ, ignored)
-            config.new_cluster_id = DEFAULT_CLUSTER_ID
-            config.scram_users = image.scram_users
             config.initial_topics = image.initial_topics
-        config.cluster_id = self.cluster_id
+        words = [] if self._arguments.file is None else [self._arguments.file]
+        words += [f"--override={each}" for each in self._arguments.override if not _is_secret(each)]
+        config.format_command = shlex.join(["quorate", "format", "kafka", *words])
         config.salvage = self._arguments.salvage
         for name in config.salvage:
             if not any(os.path.isdir(folder) and name in os.listdir(folder) for folder in config.log_dirs):
                 raise UsageError(f"--salvage: {', '.join(config.log_dirs)} has no partition {name}, expected TOPIC-N")
         return config
+
+    def format(self, config: ServerConfig) -> None:
+        """Format the directories if the container image would. Raises UsageError or StorageError."""
+        image = self._image
+        if image is None:
+            return
+        from quorate.kafka.config.variables import DEFAULT_CLUSTER_ID
+        from quorate.node.kafka import directories
+
+        found = directories.survey(config)
+        cluster_id = image.cluster_id or found.cluster_id or DEFAULT_CLUSTER_ID
+        found.require_cluster(cluster_id)
+        if image.formats_rest if found.identities else image.formats_node:
+            for path in directories.format_as_image(config, cluster_id, image.scram_users):
+                logging.getLogger(__name__).info("formatted %s for cluster %s", path, cluster_id)
+
+
+def _is_secret(override: str) -> bool:
+    return bool(_SECRET.search(override.partition("=")[0]))
 
 
 def _announce(arguments: argparse.Namespace, config: ServerConfig) -> None:
@@ -126,13 +138,13 @@ def _run_with_zookeeper(
         config.warnings = warnings
     _announce(arguments, config)
     try:
-        return zookeeper_mode.run(settings, config, is_empty=stored_id is None)
+        return zookeeper_mode.run(settings, config, source.scram_users)
     except ConfigError as error:
         raise config.locate(error) from None
 
 
 def run(arguments: argparse.Namespace) -> int:
-    hide_arguments(option for option in arguments.override if _SECRET.search(option.partition("=")[0]))
+    hide_arguments(filter(_is_secret, arguments.override))
     ignored = IgnoredSettings(arguments.strict_config)
     source = _Source(arguments, ignored)
     found = {setting.key: setting for setting in source.settings}
@@ -149,6 +161,7 @@ def run(arguments: argparse.Namespace) -> int:
     from quorate.node.kafka import process
 
     try:
+        source.format(config)
         return process.run(config)
     except ConfigError as error:
         raise config.locate(error) from None

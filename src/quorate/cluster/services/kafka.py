@@ -199,8 +199,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="kafka",
-    # The empty option overrides $CLUSTER_ID, which may be set for another program.
-    command=("-m", "quorate", "kafka", "--cluster-id="),
+    command=("-m", "quorate", "kafka"),
     file=_FILE,
     files=_files,
     ports={"client": 100, "controller": 110, "metrics": 70},

@@ -116,6 +116,10 @@ class Variables:
             if value and variable not in self._handled:
                 self._report(variable, reason)
 
+    def formats(self) -> bool:
+        """Return whether the image formats the directories that are not formatted."""
+        return self._get("KAFKA_SKIP_KRAFT_STORAGE_INIT").lower() not in ("yes", "true", "1")
+
     def cluster_id(self) -> str:
         """Return the cluster id, or an empty string if none is given."""
         ids = {name: self._get(name) for name in (_CLUSTER_ID, "KAFKA_KRAFT_CLUSTER_ID")}

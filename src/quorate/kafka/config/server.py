@@ -1,5 +1,6 @@
 """A node's configuration (Kafka's ``KafkaConfig``), as ``parser`` reads it from ``server.properties``."""
 
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -100,11 +101,8 @@ class ServerConfig:
         self.metadata_dir = metadata_dir or self.log_dirs[0]
         self.rack = rack
         self.file = file
-        self.cluster_id = ""
-        """The id of the cluster that the node must belong to, or an empty string to accept any."""
-        self.new_cluster_id = ""
-        """The id for unformatted directories if ``cluster_id`` is empty. By default, it is derived from ``voters``."""
-        self.scram_users: Sequence[ScramUser] = ()
+        self.format_command = f"quorate format kafka {shlex.quote(file)}"
+        """The start of the command that formats this node's directories, for messages."""
         self.initial_topics: Sequence[InitialTopic] = ()
         self.locate: Callable[[ConfigError], ConfigError] = lambda error: error
         """Adds the line or the variable to an error about a setting. The parser sets it."""
@@ -163,6 +161,11 @@ class ServerConfig:
                     "which is not available before the controllers have a quorum",
                 )
         return brokers, controllers
+
+    @property
+    def directories(self) -> list[str]:
+        """The metadata directory and then the log directories, each once."""
+        return list(dict.fromkeys((self.metadata_dir, *self.log_dirs)))
 
     @property
     def election_timeout_ms(self) -> int:

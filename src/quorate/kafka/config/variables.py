@@ -69,10 +69,12 @@ class ImageSettings(NamedTuple):
     Attributes:
         settings: The settings, of which later ones override earlier ones.
         file: The mounted ``server.properties``, or ``SOURCE`` if there is none.
-        cluster_id: The cluster id from Bitnami's variables, or an empty string.
+        cluster_id: The cluster id from the variables, or an empty string.
         scram_users: The users to create in a new cluster.
         environ: The environment as the image passes it on to Kafka.
         initial_topics: The topics to create.
+        formats_node: Whether the image formats a node that has no formatted directory.
+        formats_rest: Whether it also formats a directory next to a formatted one. Only Bitnami's does.
     """
 
     settings: list[Setting]
@@ -81,6 +83,8 @@ class ImageSettings(NamedTuple):
     scram_users: list[ScramUser]
     environ: Mapping[str, str]
     initial_topics: Sequence[InitialTopic]
+    formats_node: bool
+    formats_rest: bool
 
 
 def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
@@ -91,8 +95,11 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     environ = script_variables.translate(environ, ignored)
     topics = script_variables.initial_topics(environ)
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
+    formats = image is None or image.formats()
+    # A file for another image may contain a stray Bitnami variable.
+    formats_rest = formats and image is not None and "KAFKA_PROCESS_ROLES" not in environ
     if image is None:
-        cluster_id, from_env = "", from_variables(environ, ignored)
+        cluster_id, from_env = environ.get("CLUSTER_ID", ""), from_variables(environ, ignored)
     else:
         cluster_id, from_env = image.cluster_id(), from_variables(image.others, ignored)
         environ = {**environ, **image.others}
@@ -110,7 +117,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         found = _by_key(*from_file, *from_env.values(), *overrides)
         users = _add_image_defaults(found, file, environ, image, ignored)
     ignored.warnings += _missed_volumes(found)
-    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics)
+    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics, formats, formats_rest)
 
 
 def _by_key(*settings: Setting) -> dict[str, Setting]:

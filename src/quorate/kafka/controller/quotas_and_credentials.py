@@ -79,12 +79,22 @@ def _invalid(reason: str) -> KafkaError:
     return KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
-def add_scram_user(builder: ResultBuilder, user: ScramUser, salt: bytes) -> None:
-    """Add the credential for a password, with the iteration count that ``kafka-storage format --add-scram`` uses."""
+def scram_record(
+    user: ScramUser, salt: bytes, iterations: int = ITERATIONS_MIN, salted: bytes | None = None
+) -> Message:
+    """Return a user's ``UserScramCredentialRecord``. The ``salted`` password, if given, replaces the plain one."""
     number, hash_name = next((key, hashed) for key, (name, hashed) in MECHANISMS.items() if name == user.mechanism)
-    salted = hashlib.pbkdf2_hmac(hash_name, user.password.encode(), salt, ITERATIONS_MIN)
-    row = {"name": user.name, "mechanism": number, "iterations": ITERATIONS_MIN}
-    _alter_credential(builder, {**row, "salt": salt, "salted_password": salted})
+    if salted is None:
+        salted = hashlib.pbkdf2_hmac(hash_name, user.password.encode(), salt, iterations)
+    client_key = hmac.digest(salted, b"Client Key", hash_name)
+    return {
+        "name": user.name,
+        "mechanism": number,
+        "salt": salt,
+        "stored_key": hashlib.new(hash_name, client_key).digest(),
+        "server_key": hmac.digest(salted, b"Server Key", hash_name),
+        "iterations": iterations,
+    }
 
 
 def alter_scram(builder: ResultBuilder, request: Message) -> Message:
@@ -123,17 +133,5 @@ def _alter_credential(builder: ResultBuilder, row: Message) -> None:
     if not ITERATIONS_MIN <= row["iterations"] <= ITERATIONS_MAX:
         many = "few" if row["iterations"] < ITERATIONS_MIN else "many"
         raise KafkaError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"Too {many} iterations")
-    hash_name = MECHANISMS[mechanism][1]
-    password = row["salted_password"]
-    client_key = hmac.digest(password, b"Client Key", hash_name)
-    builder.add(
-        "UserScramCredentialRecord",
-        {
-            "name": name,
-            "mechanism": mechanism,
-            "salt": row["salt"],
-            "stored_key": hashlib.new(hash_name, client_key).digest(),
-            "server_key": hmac.digest(password, b"Server Key", hash_name),
-            "iterations": row["iterations"],
-        },
-    )
+    user = ScramUser(MECHANISMS[mechanism][0], name, "")
+    builder.add("UserScramCredentialRecord", scram_record(user, row["salt"], row["iterations"], row["salted_password"]))

@@ -10,7 +10,7 @@ and nothing has to be rolled back.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -19,7 +19,6 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller import brokers, leader_election
 from quorate.kafka.controller.bootstrap import first_records
 from quorate.kafka.controller.broker_heartbeats import NEVER, BrokerHeartbeatManager
@@ -27,7 +26,6 @@ from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.dispatch import handle
 from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
-from quorate.kafka.controller.quotas_and_credentials import add_scram_user
 from quorate.kafka.controller.result_builder import SWEEP_MAX, ResultBuilder, SweepIncompleteError
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
@@ -76,8 +74,6 @@ class ControllerSettings(NamedTuple):
     cluster_id: str
     get: Callable[[str], Any]
     """``ServerConfig.get``."""
-    scram_users: Sequence[ScramUser] = ()
-    """The users that a new cluster begins with."""
     ignores_case: bool = False
     """``ServerConfig.ignores_case``."""
     sweep_max: int = SWEEP_MAX
@@ -507,8 +503,6 @@ class QuorumController:
         else:
             builder = self._new_builder()
             first_records(builder, found)
-            for user in self._settings.scram_users:
-                add_scram_user(builder, user, salt=self.env.secret(32))
             self._submit(builder, _ignore)
         self._role_changed()
 

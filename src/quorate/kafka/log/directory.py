@@ -86,7 +86,7 @@ class LogDirectory:
     """A log directory.
 
     Args:
-        identity: Written to ``meta.properties`` if the directory does not have that file yet, or if it has changed.
+        identity: Written to ``meta.properties`` if it has changed.
         settings: Returns a topic's settings when its logs are opened.
         failed: Called once with the reason when the directory goes offline. From then on its logs fail with
             KAFKA_STORAGE_ERROR, and nothing is written. Other directories keep working.
@@ -217,7 +217,7 @@ class LogDirectory:
         yield volume.submit(
             Remove(CLEAN_SHUTDOWN), *[Remove(name) for name in names if name.endswith(TEMPORARY)], Sync("")
         )
-        if PROPERTIES not in names or self.identity.changed:
+        if self.identity.changed:
             yield from replace(volume, PROPERTIES, pack_meta_properties(self.identity, self._env.wall_ms()))
         checkpoints: list[Offsets] = []
         for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS, TOPIC_IDS):

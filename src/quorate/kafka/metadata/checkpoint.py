@@ -4,8 +4,9 @@ The file name is the snapshot id: the offset after the last record that it cover
 file holds record batches: a header control record, the image's records, and a footer control record.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from typing import NamedTuple
 
 from quorate.consensus.paxos.messages import proposer_of, round_of
 from quorate.kafka.metadata.image import MetadataImage
@@ -14,16 +15,28 @@ from quorate.kafka.metadata.snapshot import records_of
 from quorate.kafka.protocol.batches import CONTROL, Record, build
 from quorate.kafka.protocol.messages import pack, pack_metadata
 
-_HEADER, _FOOTER = 3, 4
-"""The types of the two control records."""
+_HEADER, _FOOTER, _KRAFT_VERSION, _VOTERS = 3, 4, 5, 6
+"""The types of the control records."""
 _BATCH_RECORDS = 500
 """The maximum number of records in a batch."""
 _RANKS = 16
 
 
+class Voter(NamedTuple):
+    """A controller of a dynamic quorum (KIP-853): its address, and the id of its metadata directory."""
+
+    host: str
+    port: int
+    directory_id: bytes
+
+
 def name_of(end: int, epoch: int) -> str:
     """Return the name of the snapshot file with this end offset and leader epoch."""
     return f"{end:020d}-{epoch:010d}.checkpoint"
+
+
+BOOTSTRAP = name_of(0, 0)
+"""The snapshot that formatting writes."""
 
 
 def epoch_of(ballot: int, sids: Sequence[int]) -> int:
@@ -37,8 +50,10 @@ def epoch_of(ballot: int, sids: Sequence[int]) -> int:
     return round_of(ballot) * _RANKS + min(rank, _RANKS - 1)
 
 
-def checkpoint(image: MetadataImage, epoch: int, now_ms: int) -> Iterator[bytes]:
-    """Yield the record batches of the snapshot file."""
+def checkpoint(
+    image: MetadataImage, epoch: int, now_ms: int, voters: Mapping[int, Voter] | None = None, listener: str = ""
+) -> Iterator[bytes]:
+    """Yield the record batches of the snapshot file. A dynamic quorum has ``voters``, which serve on ``listener``."""
     offset = 0
 
     def packed(records: Iterable[tuple[bytes | None, bytes]], attributes: int = 0) -> bytes:
@@ -48,13 +63,27 @@ def checkpoint(image: MetadataImage, epoch: int, now_ms: int) -> Iterator[bytes]
         offset += len(found)
         return batch
 
-    def control(kind: int, name: str, **fields: int) -> bytes:
+    def control(kind: int, name: str, **fields: object) -> tuple[bytes, bytes]:
         # These values have no version prefix.
-        value = pack(name, 0, {"version": 0, **fields})[2:]
-        return packed([(bytes(2) + kind.to_bytes(2), value)], CONTROL)
+        return bytes(2) + kind.to_bytes(2), pack(name, 0, {"version": 0, **fields})[2:]
 
-    yield control(_HEADER, "SnapshotHeaderRecord", last_contained_log_timestamp=now_ms)
+    first = [control(_HEADER, "SnapshotHeaderRecord", last_contained_log_timestamp=now_ms)]
+    if voters:
+        rows = [
+            {
+                "voter_id": node,
+                "voter_directory_id": voter.directory_id,
+                "endpoints": [{"name": listener, "host": voter.host, "port": voter.port}],
+                "kraft_version_feature": {"min_supported_version": 0, "max_supported_version": 1},
+            }
+            for node, voter in voters.items()
+        ]
+        first += [
+            control(_KRAFT_VERSION, "KRaftVersionRecord", kraft_version=1),
+            control(_VOTERS, "VotersRecord", voters=rows),
+        ]
+    yield packed(first, CONTROL)
     left = records_of(image)
     while group := [*islice(left, _BATCH_RECORDS)]:
         yield packed((None, pack_metadata(name, VERSIONS.get(name, 0), message)) for name, message in group)
-    yield control(_FOOTER, "SnapshotFooterRecord")
+    yield packed([control(_FOOTER, "SnapshotFooterRecord")], CONTROL)

@@ -96,9 +96,7 @@ class ControllerMember:
         self._config = config
         self._failed = failed
         self._on_role_change = role_changed
-        self._controller_settings = ControllerSettings(
-            cluster_id, config.get, config.scram_users, config.ignores_case, sweep_max
-        )
+        self._controller_settings = ControllerSettings(cluster_id, config.get, config.ignores_case, sweep_max)
         session_timeout_ms: int = config.changed("broker.session.timeout.ms") or 0
         self._silence_max = session_timeout_ms * MILLISECOND or BROKER_SILENCE_MAX
         """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""

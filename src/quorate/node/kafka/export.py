@@ -18,7 +18,6 @@ through these states. One atomic step enters each of them, so the export can be 
 
 import asyncio
 import os
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
@@ -30,7 +29,7 @@ from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.service import replay_entry
-from quorate.kafka.log.meta_properties import PROPERTIES, MetaProperties, pack_meta_properties, read_meta_properties
+from quorate.kafka.log.meta_properties import read_meta_properties
 from quorate.kafka.metadata.checkpoint import checkpoint, epoch_of, name_of
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
@@ -38,9 +37,9 @@ from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.initial_state import is_imported
 from quorate.kafka.quorum.member import FOLDER
 from quorate.node.kafka import export_offers
+from quorate.node.kafka.directories import lock, survey
 from quorate.node.kafka.export_offers import Offer, checksum, choose
 from quorate.node.kafka.export_state import GUARD, staged, staged_name
-from quorate.node.kafka.process import lock
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import switch_to_owner
 
@@ -58,9 +57,10 @@ def export(config: ServerConfig) -> str:
     root = config.metadata_dir
     if not config.controller or not (os.path.isdir(f"{root}/{FOLDER}") or staged(root)):
         raise _nothing_to_export(root)
+    survey(config).require_formatted()
     switch_to_owner(root)
     with ExitStack() as stack:
-        for folder in dict.fromkeys((*config.log_dirs, root)):
+        for folder in config.directories:
             stack.callback(os.close, lock(folder))
         loop = stack.enter_context(closing(asyncio.new_event_loop()))
         theirs, top = (stack.enter_context(closing(FileDisk(f"{root}/{at}", loop))) for at in (kraft_import.FOLDER, ""))
@@ -86,9 +86,8 @@ def _nothing_to_export(root: str) -> UsageError:
 def _stage(top: FileDisk, theirs: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig) -> tuple[int, int]:
     """Go to the state *decided*, and return the snapshot's end offset and epoch. Raises UsageError or StorageError."""
     root = config.metadata_dir
-    identity = next(filter(None, [read_meta_properties(top), *_identities(config, loop)]), None)
-    if identity is None:
-        raise UsageError(f"{root}: {PROPERTIES} was not found here or in log.dirs")
+    identity = read_meta_properties(top)
+    assert identity is not None
     quorum_epoch = kraft_import.quorum_epoch(theirs)
     with closing(FileDisk(f"{root}/{FOLDER}", loop)) as ours:
         image, epoch = _read(ours, identity.cluster_id, config)
@@ -96,10 +95,6 @@ def _stage(top: FileDisk, theirs: FileDisk, loop: asyncio.AbstractEventLoop, con
     if problem := kraft_import.conflict(copy, image, root):
         raise UsageError(problem)
     image, epoch = _agree(top, loop, config, image, epoch, quorum_epoch)
-    if read_meta_properties(top) is None:
-        # The node was killed before it had formatted its dedicated metadata directory.
-        identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
-        _write(top, loop, PROPERTIES, pack_meta_properties(identity, time.time_ns() // 1_000_000))
     end = image.offset + 1
     # The timestamp is 0, so that all controllers write the same file.
     _write(top, loop, f"{kraft_import.FOLDER}/{staged_name(end, epoch)}", b"".join(checkpoint(image, epoch, 0)))
@@ -157,15 +152,6 @@ def _write(disk: FileDisk, loop: asyncio.AbstractEventLoop, path: str, data: byt
         Sync(path.rpartition("/")[0]),
     ]
     _execute(disk, loop, steps)
-
-
-def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[MetaProperties | None]:
-    found = []
-    for folder in config.log_dirs:
-        disk = FileDisk(folder, loop)
-        found.append(read_meta_properties(disk))
-        disk.close()
-    return found
 
 
 def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[MetadataImage, int]:

@@ -1,15 +1,11 @@
 """A Kafka node as a process: it locks the log directories and runs a ``KafkaNode`` on them."""
 
 import asyncio
-import contextlib
-import errno
-import fcntl
 import logging
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from pathlib import Path
 
 from quorate import builds
 from quorate.common.environment import Environment, Listener
@@ -20,7 +16,7 @@ from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
 from quorate.kafka.security.principals import ANONYMOUS
-from quorate.node.kafka import export_state
+from quorate.node.kafka import directories, export_state
 from quorate.node.kafka.reserve import DiskReserve
 from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
@@ -41,8 +37,6 @@ _ALLOCATOR_RETAINED_BYTES = 32 << 20
 _METRICS_CONNECTIONS_MAX = 32
 """The connection limit of the metrics port."""
 _SPACE_POLL_INTERVAL = 500 * MILLISECOND
-_LOCK = ".lock"
-"""Apache Kafka's lock file, so that neither program starts on a directory that the other is using."""
 
 
 def run(config: ServerConfig) -> int:
@@ -74,20 +68,19 @@ class KafkaProcess:
         self._config = config
         self._disks: list[FileDisk] = []
         self._unusable: dict[str, str] = {}
-        """Log directories that cannot be created or locked, with the reasons."""
+        """Log directories that cannot be locked, with the reasons."""
         env.socket_options = _socket_options(config)
         # The certificates are loaded first, so that a bad one leaves the disk unchanged.
         self._transports = _transports(env, config)
         self._transports.controllers = controllers(self._transports.controllers)
         self._locks: list[int] = []
-        self._created: list[Path] = []
-        """The directories and lock files that this start has created, each after its parent."""
         self._serves = False
         self._metrics: Listener | None = None
         config.security.key_source = self._keys
         config.resolve = self._resolve
         self._lookups: set[asyncio.Task[resolver.Resolved]] = set()
         try:
+            directories.survey(config).require_startable()
             self._lock_folders()
             self._check_addresses()
             if config.controller:
@@ -99,7 +92,6 @@ class KafkaProcess:
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
             if config.controller:
                 self.node.metadata.listen(export_state.Guard(config.metadata_dir))
-            self._created.clear()
             if env.request_rules is not None:
                 from quorate.cluster.faults.kafka import parse
 
@@ -112,7 +104,6 @@ class KafkaProcess:
             exposure.warn(open_ports(config))
             env.advanced.append(self._age)
         except BaseException:
-            self._remove_created()
             self._close()
             raise
 
@@ -160,34 +151,13 @@ class KafkaProcess:
         if self.node.broker is not None:
             self.node.broker.set_full(waits)
 
-    def _note_missing(self, folder: str) -> None:
-        path = Path(folder).absolute()
-        self._created += [each for each in (*reversed(path.parents), path) if not os.path.lexists(each)]
-
-    def _remove_created(self) -> None:
-        """Leave the disk as it was before a start that was refused. Directories that hold files stay."""
-        for path in reversed(self._created):
-            with contextlib.suppress(OSError):
-                (os.unlink if path.name == _LOCK else os.rmdir)(path)
-
     def _lock_folders(self) -> None:
-        """Lock all directories. Raises UsageError if one is listed twice, is in use, or is required but unusable."""
+        """Lock all directories. Raises UsageError if one is in use, or is required but unusable."""
         config = self._config
-        names: dict[str, str] = {}
-        for folder in config.log_dirs:
-            path = os.path.realpath(folder)
-            if path in names:
-                raise ConfigError(f"log.dirs: names one folder twice: {names[path]} and {folder}", config.file)
-            names[path] = folder
-        config.metadata_dir = names.setdefault(os.path.realpath(config.metadata_dir), config.metadata_dir)
-        for folder in names.values():
-            self._note_missing(folder)
-            is_new = not os.path.lexists(f"{folder}/{_LOCK}")
+        for folder in config.directories:
             try:
-                self._locks.append(lock(folder))
-                config.ignores_case |= syscalls.ignores_case(f"{folder}/{_LOCK}")
-                if is_new:
-                    self._created.append(Path(folder, _LOCK))
+                self._locks.append(directories.lock(folder))
+                config.ignores_case |= syscalls.ignores_case(f"{folder}/{directories.LOCK}")
             except UsageError as error:
                 self._unusable[folder] = str(error)
                 needed = config.controller and folder == config.metadata_dir
@@ -196,8 +166,7 @@ class KafkaProcess:
 
     def _disk(self, folder: str) -> FileDisk:
         try:
-            if folder not in self._unusable:
-                self._note_missing(folder)
+            if folder not in self._config.directories:
                 os.makedirs(folder, exist_ok=True)
         except OSError as error:
             raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None
@@ -324,22 +293,3 @@ def _transports(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
     from quorate.node.kafka.tls import TlsTransports
 
     return TlsTransports(env, config)
-
-
-def lock(folder: str) -> int:
-    """Lock a directory against Quorate and Apache Kafka, and return the lock's descriptor. Raises UsageError."""
-    path = os.path.join(folder, _LOCK)
-    try:
-        os.makedirs(folder, exist_ok=True)
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-    except OSError as error:
-        raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None
-    try:
-        # Java uses the same kind of lock.
-        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        os.close(descriptor)
-        if error.errno in (errno.EACCES, errno.EAGAIN):
-            raise UnavailableError(f"{folder} is in use by another process (Apache Kafka or Quorate)") from None
-        raise UsageError(f"{path}: {(error.strerror or str(error)).lower()}") from None
-    return descriptor

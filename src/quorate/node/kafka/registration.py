@@ -1,9 +1,9 @@
 """The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting (docs/decisions/0050).
 
-``/quorate-kafka`` names the broker, also while it is stopped. Its process holds the ephemeral ``/quorate-kafka/lock``.
-That znode outlives a crash, so it does not prove that the holder runs. Another process of the same broker therefore
-writes a challenge into it. If the holder erases the challenge, the other process refuses to run. If the holder's
-session ends instead, the other process takes the lock.
+``/quorate-kafka`` names the broker and its cluster, also while it is stopped. Its process holds the ephemeral
+``/quorate-kafka/lock``. That znode outlives a crash, so it does not prove that the holder runs. Another process of the
+same broker therefore writes a challenge into it. If the holder erases the challenge, the other process refuses to run.
+If the holder's session ends instead, the other process takes the lock.
 
 Nothing is written to a ZooKeeper that Apache Kafka uses.
 """
@@ -38,11 +38,12 @@ _WARNING_DELAY = 10 * SECOND
 
 
 class _Broker(NamedTuple):
-    """The content of ``/quorate-kafka``: a broker's id, its host for other brokers, and its advertised listeners."""
+    """The content of ``/quorate-kafka``: a broker's id, host for other brokers, listeners, and cluster id."""
 
     id: int
     host: str
     listeners: str
+    cluster: str
 
 
 class _RetryError(Exception):
@@ -54,12 +55,12 @@ class _UnreachableError(_RetryError):
 
 
 class Registration:
-    """One broker's session with ZooKeeper."""
+    """One broker's session with ZooKeeper. ``claim`` replaces ``cluster_id`` if ZooKeeper has one."""
 
-    def __init__(self, settings: ZooKeeperSettings, config: ServerConfig) -> None:
+    def __init__(self, settings: ZooKeeperSettings, config: ServerConfig, cluster_id: str) -> None:
         self._settings = settings
         self._config = config
-        self._own = _Broker(config.node_id, inter_broker_host(config), ",".join(endpoints(config)))
+        self._own = _Broker(config.node_id, inter_broker_host(config), ",".join(endpoints(config)), cluster_id)
         self._root = f"{settings.chroot}/quorate-kafka"
         self._lock = f"{self._root}/lock"
         self._name = f"ZooKeeper at {settings.connect.value}"
@@ -73,6 +74,11 @@ class Registration:
         """The session of the holder that this process has challenged last."""
         self._waiting = ("", 0.0, False)
         """The reason for the current wait, the time at which it began, and whether it was logged as a warning."""
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the broker's cluster."""
+        return self._own.cluster
 
     async def close(self) -> None:
         await self._client.close()
@@ -156,6 +162,14 @@ class Registration:
             raise self._second_broker(
                 owner, f"If this broker replaces that one, stop that one, and run `deleteall {self._root}` in ZooKeeper"
             )
+        if is_empty:
+            self._own = self._own._replace(cluster=owner.cluster)
+        elif owner.cluster != self.cluster_id:
+            raise self._error(
+                f"this ZooKeeper belongs to the cluster {owner.cluster}, but {self._config.metadata_dir} to"
+                f" {self.cluster_id}. Correct the address, or mount the right volume. To give this ZooKeeper to this"
+                f" broker, run `deleteall {self._root}` in it"
+            )
         if lock is None:
             name = requests.set_data(self._root, json.dumps(self._own._asdict()).encode(), version)
             await self._write(requests.multi([name, requests.create(self._lock, ephemeral=True)]))
@@ -206,7 +220,7 @@ class Registration:
         content, stat = root.value
         try:
             owner = _Broker(**json.loads(content)) if content else self._own
-            owner = _Broker(int(owner.id), str(owner.host), str(owner.listeners))
+            owner = _Broker(int(owner.id), str(owner.host), str(owner.listeners), str(owner.cluster))
         except (ValueError, TypeError):
             raise self._error(f"{self._root} has content that no broker has written: delete it") from None
         return owner, stat.version, None if lock.code else lock.value

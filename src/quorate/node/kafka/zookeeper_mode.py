@@ -2,18 +2,18 @@
 
 import logging
 import os
-import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Handler, Listener
 from quorate.errors import StorageError, UsageError
-from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.server import ScramUser, ServerConfig
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.kafka.log.file_names import parse_folder
-from quorate.kafka.log.meta_properties import PROPERTIES, id_text
-from quorate.node.kafka.process import KafkaProcess, lock, serve
+from quorate.kafka.log.meta_properties import PROPERTIES
+from quorate.node.kafka import directories
+from quorate.node.kafka.process import KafkaProcess, serve
 from quorate.node.kafka.registration import Registration
 from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -32,28 +32,27 @@ def stored_id(config: ServerConfig) -> int | None:
     for path in Path(config.metadata_dir).glob(f"{MARKER}*"):
         if (number := path.name.removeprefix(MARKER)).isdecimal():
             return int(number)
-    for folder in dict.fromkeys((config.metadata_dir, *config.log_dirs)):
+    for folder in config.directories:
         _require_empty(folder)
     return None
 
 
-def run(settings: ZooKeeperSettings, config: ServerConfig, *, is_empty: bool) -> int:
+def run(settings: ZooKeeperSettings, config: ServerConfig, users: Sequence[ScramUser]) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status.
+
+    As Apache Kafka does in ZooKeeper mode, this formats empty directories with the cluster id from ZooKeeper.
 
     Args:
         settings: The broker's settings.
         config: The configuration from ``settings.kraft_settings``.
-        is_empty: Whether ``stored_id`` is None.
+        users: The users that a new cluster begins with.
 
     Raises:
-        UsageError: ZooKeeper has another broker, or the directories belong to one.
+        UsageError: ZooKeeper has another broker or cluster, or the directories belong to one.
         StorageError: The directories cannot be used.
     """
-    # Kafka's tools would take a leading hyphen for an option.
-    config.new_cluster_id = id_text(bytes([secrets.randbelow(0xF8)]) + secrets.token_bytes(15))
-    config.cluster_id = ""
     errors: list[Exception] = []
-    status = serve(lambda env: _Process(env, settings, config, is_empty, errors.append).stop)
+    status = serve(lambda env: _Process(env, settings, config, users, errors.append).stop)
     if errors:
         raise errors[0]
     return status
@@ -67,20 +66,22 @@ class _Process:
         env: AsyncioEnvironment,
         settings: ZooKeeperSettings,
         config: ServerConfig,
-        is_empty: bool,
+        users: Sequence[ScramUser],
         failed: Callable[[Exception], None],
     ) -> None:
         self._env = env
         self._config = config
         self._failed = failed
-        self._registration = Registration(settings, config)
+        stored = directories.survey(config).cluster_id
+        self._registration = Registration(settings, config, stored or directories.new_cluster_id())
         self._kafka: KafkaProcess | None = None
-        self._task = env.loop.create_task(self._run(is_empty))
+        self._task = env.loop.create_task(self._run(users, is_empty=not stored))
 
-    async def _run(self, is_empty: bool) -> None:
+    async def _run(self, users: Sequence[ScramUser], *, is_empty: bool) -> None:
         try:
             if is_empty:
                 await self._claim()
+            directories.format_as_image(self._config, self._registration.cluster_id, users)
             log.warning(
                 "there is no ZooKeeper mode, so broker %d runs in KRaft mode, as a cluster of its own",
                 self._config.node_id,
@@ -93,7 +94,8 @@ class _Process:
 
     async def _claim(self) -> None:
         # The lock also shows that the directory is writable, before ZooKeeper names this broker.
-        held = lock(self._config.metadata_dir)
+        directories.execute(self._config.metadata_dir, ())
+        held = directories.lock(self._config.metadata_dir)
         try:
             await self._registration.claim()
             _mark(self._config)

@@ -2,25 +2,23 @@
 
 import asyncio
 import os
-import socket
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
 
-from quorate.common import properties
-from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.consensus import superblock
-from quorate.consensus.paxos import host, journal, offline
+from quorate.consensus.paxos import journal, offline
 from quorate.errors import QuorateError, StorageError, UsageError
-from quorate.kafka.config import parser, variables
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
 from quorate.kafka.metadata.position import unpack_position_file
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
+from quorate.kafka.storage_format import make_joiner
+from quorate.node.kafka.directories import execute, lock, survey
 from quorate.node.kafka.export_state import GUARD, require_no_export
-from quorate.node.kafka.process import lock
+from quorate.node.maintenance import format_kafka
 from quorate.node.maintenance.backup import sync
 from quorate.node.maintenance.store_directory import locked
 from quorate.node.store import config as nodeconfig
@@ -83,10 +81,7 @@ def kafka_controller(file: str | None) -> str:
             _rejoin_logs(config)
         summary = _set_aside(folder, (log, GUARD))
         if list(config.voters) != [config.node_id]:
-            with _storage_errors(folder):
-                os.mkdir(f"{folder}/{log}")
-                _mark(f"{folder}/{log}", host.JOINING)
-                sync(folder)
+            make_joiner(config, execute)
         return summary
 
 
@@ -99,22 +94,13 @@ def kafka_broker(file: str | None) -> str:
 @contextmanager
 def _stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
     """Yield the configuration of a node with this role, and lock its directories meanwhile. Raises UsageError."""
-    ignored = IgnoredSettings(False)
-    if file is None:
-        image = variables.read(os.environ, [], ignored)
-        config = parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
-    else:
-        settings = [*from_properties(properties.read(file), file)]
-        config = parser.build(settings, file, socket.gethostname(), os.environ, ignored)
+    config = format_kafka.load(file)
     if not getattr(config, role):
         raise UsageError(f"{config.file}: process.roles does not include {role}")
-    folders = [*(config.log_dirs if config.broker else ()), *([config.metadata_dir] if config.controller else ())]
-    for folder in folders:
-        if not os.path.isdir(folder):
-            raise UsageError(f"{folder}: no such directory; mount its volume, or remove it from {config.file}")
-    switch_to_owner(folders[0])
+    survey(config).require_formatted()
+    switch_to_owner(config.metadata_dir)
     with ExitStack() as stack:
-        for folder in folders:
+        for folder in config.directories:
             stack.callback(os.close, lock(folder))
         yield config
 

@@ -71,6 +71,12 @@ def reserve() -> None:
             _held.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
 
+def release() -> None:
+    """Close the reserve."""
+    while _held:
+        os.close(_held.pop())
+
+
 def open_with_reserve(
     open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False, keep: int = 0
 ) -> Value:

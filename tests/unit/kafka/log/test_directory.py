@@ -81,14 +81,13 @@ def test_log_that_was_moved_in_after_a_clean_shutdown_is_recovered() -> None:
 
 
 @pytest.mark.parametrize("changed", [False, True])
-def test_meta_properties_are_replaced_only_if_the_identity_has_changed(changed: bool) -> None:
+def test_meta_properties_are_written_only_if_the_identity_has_changed(changed: bool) -> None:
     bench, identity = Bench(), MetaProperties(2, "cluster", TOPIC_ID)
     bench.stop()
     identity.changed = changed
     bench.wait(unopened(bench, identity).open)
     found = read_meta_properties(bench.files.durable())
-    assert found is not None
-    assert found.node_id == (2 if changed else 1)
+    assert (found and found.node_id) == (2 if changed else None)
 
 
 def test_only_partition_directories_are_opened_and_only_deleted_ones_are_removed() -> None:

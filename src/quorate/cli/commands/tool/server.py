@@ -1,25 +1,28 @@
 """``kafka-storage`` and ``kafka-server-start``."""
 
-import asyncio
+import argparse
 import os
-import socket
-import time
-import uuid
+import re
+import secrets
+from base64 import b64decode
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
 
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool.common import Parser, write
-from quorate.common import properties
-from quorate.common.disk import Remove, Rename, Sync, Write
-from quorate.common.settings import IgnoredSettings, from_properties
-from quorate.errors import StorageError, UsageError
-from quorate.kafka.config import parser as serverfile
+from quorate.errors import UsageError
 from quorate.kafka.config import variables
 from quorate.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.log.file_names import TEMPORARY
-from quorate.kafka.log.meta_properties import PROPERTIES, id_text, pack_meta_properties
+from quorate.kafka.config.server import ScramUser, ServerConfig
+from quorate.kafka.controller.quotas_and_credentials import ITERATIONS_MAX, ITERATIONS_MIN, MECHANISMS, scram_record
+from quorate.kafka.log.meta_properties import id_from
+from quorate.kafka.metadata.checkpoint import Voter
+from quorate.kafka.protocol import Message
+from quorate.kafka.storage_format import FormatPlan
+from quorate.node.kafka import directories
+from quorate.node.maintenance import format_kafka
+from quorate.runtime.disk.secret_files import restrict_umask
+
+_VOTER = re.compile(r"([0-9]{1,9})@(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5}):(.*)")
 
 
 def _is_replaced(file: str) -> bool:
@@ -41,69 +44,107 @@ def storage(words: Sequence[str]) -> int:
     parser = Parser("kafka-storage")
     actions = parser.add_subparsers(dest="action", required=True)
     actions.add_parser("random-uuid", help="print a new cluster id")
-    options = actions.add_parser("format", help="write meta.properties to the node's directories")
+    options = actions.add_parser("format", help="format the node's directories")
     options.add_argument("--config", "-c", metavar="SERVER.PROPERTIES", required=True)
     options.add_argument("--cluster-id", "-t", metavar="ID", required=True)
-    options.add_argument("--ignore-formatted", "-g", action="store_true")
-    options.add_argument("--standalone", "-s", action="store_true", help="require that this is the only controller")
+    options.add_argument("--ignore-formatted", "-g", action="store_true", help="skip the formatted directories")
+    options.add_argument("--add-scram", "-S", metavar="MECHANISM=[name=…,password=…]", action="append", default=[])
+    quorum = options.add_mutually_exclusive_group()
+    quorum.add_argument("--standalone", "-s", action="store_true", help="begin a dynamic quorum with this controller")
+    quorum.add_argument("--initial-controllers", "-I", metavar="ID@HOST:PORT:DIRECTORY-ID[,…]", help="or with these")
+    quorum.add_argument("--no-initial-controllers", "-N", action="store_true", help="join a dynamic quorum")
     arguments = parser.parse_args(words)
     if arguments.action == "random-uuid":
-        # An id that starts with a hyphen would be taken for an option.
-        while (text := id_text(uuid.uuid4().bytes)).startswith("-"):
-            pass
-        write(text)
-        return 0
-    file, ignored = arguments.config, IgnoredSettings(False)
-    if _is_replaced(file):
-        settings = variables.read(os.environ, [], ignored).settings
+        write(directories.new_cluster_id())
     else:
-        settings = from_properties(properties.read(file), file)
-        if arguments.standalone and {each.key: each.value for each in settings}.get(VOTERS, "").strip():
-            raise UsageError(f"--standalone cannot be used with {VOTERS}; remove it, and set {BOOTSTRAP_SERVERS}")
-    config = serverfile.build(settings, file, socket.gethostname(), os.environ, ignored)
-    if arguments.standalone and not (config.controller and len(config.voters) == 1):
-        raise UsageError("--standalone: expected the settings of a controller that lists no other controllers")
-    config.new_cluster_id = arguments.cluster_id
-    asyncio.run(_format(config, arguments.ignore_formatted))
+        _format(arguments)
     return 0
 
 
-def _is_formatted(folder: str) -> bool:
-    return os.path.exists(os.path.join(folder, PROPERTIES))
+def _format(arguments: argparse.Namespace) -> None:
+    is_image = _is_replaced(arguments.config)
+    config = format_kafka.load(None if is_image else arguments.config)
+    voters = _initial_voters(config, arguments)
+    is_unspecified = directories.is_dynamic(config) and not voters and not arguments.no_initial_controllers
+    if is_unspecified and not is_image:
+        raise UsageError(
+            f"Because {VOTERS} is not set on this controller, you must specify one of the following: --standalone,"
+            " --initial-controllers, or --no-initial-controllers."
+        )
+    users = [*map(_scram_record, arguments.add_scram)]
+    found = directories.survey(config)
+    if found.identities and not arguments.ignore_formatted:
+        raise UsageError(
+            f"Log directory {next(iter(found.identities))} is already formatted."
+            " Use --ignore-formatted to ignore this directory and format the others."
+        )
+    cluster_id = found.cluster_id or arguments.cluster_id
+    if cluster_id != arguments.cluster_id:
+        # Kafka before 3.7 went on too, and the scripts of that time pass a random id at each start.
+        write(f"WARN: the cluster id stays {cluster_id}, and is not {arguments.cluster_id}", error=True)
+    for path in found.failures:
+        write(f"I/O error trying to read log directory {path}. Ignoring...")
+    # As in Kafka, --no-initial-controllers has no effect on a static quorum.
+    plan = FormatPlan(cluster_id, directories.is_dynamic(config) and config.node_id not in voters, voters, users)
+    restrict_umask()
+    paths = directories.format_directories(config, directories.as_image(config, plan) if is_unspecified else plan)
+    for path in paths:
+        write(f"Formatting {'metadata' if path == config.metadata_dir else 'data'} directory {path}.")
+    if not paths:
+        write("All of the log directories are already formatted.")
 
 
-async def _format(config: ServerConfig, ignore_formatted: bool) -> None:
-    from quorate.kafka.log_dir_checks import StorageDirectories
-    from quorate.node.kafka.process import lock
-    from quorate.runtime.disk.file_disk import FileDisk
-    from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+def _initial_voters(config: ServerConfig, arguments: argparse.Namespace) -> dict[int, Voter]:
+    if not arguments.standalone and arguments.initial_controllers is None:
+        return {}
+    if config.values.get(VOTERS):
+        raise UsageError(
+            f"You cannot specify {VOTERS} and format the node with --initial-controllers or --standalone. For a dynamic"
+            f" quorum, replace it with {BOOTSTRAP_SERVERS}."
+        )
+    if arguments.standalone:
+        if not config.controller:
+            raise UsageError("You can only use --standalone on a controller.")
+        return directories.standalone(config)
+    voters = {}
+    for text in arguments.initial_controllers.split(","):
+        match = _VOTER.fullmatch(text.strip())
+        if match is None or int(match[4]) > 0xFFFF:
+            raise UsageError(f"--initial-controllers: invalid voter {text!r}, expected ID@HOST:PORT:DIRECTORY-ID")
+        if int(match[1]) in voters:
+            raise UsageError(f"--initial-controllers: Node id {match[1]} was specified more than once.")
+        try:
+            voters[int(match[1])] = Voter(match[2] or match[3], int(match[4]), id_from(match[5]))
+        except ValueError as error:
+            raise UsageError(f"--initial-controllers: {error}") from None
+    return voters
 
-    loop = asyncio.get_running_loop()
-    paths = dict.fromkeys([*config.log_dirs, config.metadata_dir] if config.controller else config.log_dirs)
-    with ExitStack() as stack:
-        # `docker compose up` repeats an init container while the node runs, and then there is nothing to write.
-        if not all(map(_is_formatted, paths)):
-            for path in paths:
-                stack.callback(os.close, lock(path))
-        env = stack.enter_context(closing(AsyncioEnvironment(loop)))
-        found = StorageDirectories(env, lambda path: stack.enter_context(closing(FileDisk(path, loop))), config, {})
-        folders = {each.path: each for each in (*found.logs, found.metadata) if each is not None}
-        new = [folder for folder in folders.values() if not folder.disk.exists(PROPERTIES)]
-        if len(new) < len(folders) and not ignore_formatted:
-            raise UsageError(
-                f"Log directory {next(path for path, each in folders.items() if each not in new)} is already formatted."
-                " Use --ignore-formatted to ignore this directory and format the others."
-            )
-        if found.cluster_id != config.new_cluster_id:
-            # Kafka before 3.7 went on too, and the scripts of that time pass a random id at each start.
-            write(f"WARN: the cluster id stays {found.cluster_id}, and is not {config.new_cluster_id}", error=True)
-        if not new:
-            write("All of the log directories are already formatted.")
-        for folder in new:
-            write(f"Formatting {'metadata' if folder.path == config.metadata_dir else 'data'} directory {folder.path}.")
-            part, data = PROPERTIES + TEMPORARY, pack_meta_properties(folder.identity, time.time_ns() // 1_000_000)
-            done: asyncio.Future[StorageError | None] = loop.create_future()
-            steps = Remove(part), Write(part, 0, [data]), Sync(part), Rename(part, PROPERTIES), Sync("")
-            folder.disk.submit(steps, done.set_result)
-            if error := await done:
-                raise error
+
+def _scram_record(text: str) -> Message:
+    """Parse the value of ``--add-scram``. Raises UsageError, whose message has no part of a password."""
+    match = re.fullmatch(r"([\w-]+)=\[(.*)\]", text.strip())
+    if match is None:
+        raise UsageError("--add-scram: invalid value, expected MECHANISM=[name=NAME,password=PASSWORD]")
+    if match[1] not in (name for name, _ in MECHANISMS.values()):
+        raise UsageError(f"The add-scram mechanism {match[1]} is not supported.")
+    fields = {}
+    for part in match[2].split(","):
+        key, equals, value = part.partition("=")
+        if not equals or key not in ("name", "password", "salt", "saltedpassword", "iterations"):
+            raise UsageError("--add-scram: expected only name=, password=, salt=, saltedpassword= and iterations=")
+        fields[key] = value[1:-1] if value.startswith('"') and value.endswith('"') else value
+    if "name" not in fields:
+        raise UsageError("You must supply 'name' to add-scram")
+    if ("password" in fields) == ("saltedpassword" in fields):
+        raise UsageError("You must supply one of 'password' or 'saltedpassword' to add-scram")
+    if "saltedpassword" in fields and "salt" not in fields:
+        raise UsageError("You must supply 'salt' with 'saltedpassword' to add-scram")
+    try:
+        iterations = int(fields.get("iterations", ITERATIONS_MIN))
+        decoded = {key: b64decode(fields[key], validate=True) for key in fields.keys() & {"salt", "saltedpassword"}}
+    except ValueError:
+        raise UsageError("--add-scram: iterations must be a number, and salt and saltedpassword Base64") from None
+    if not ITERATIONS_MIN <= iterations <= ITERATIONS_MAX:
+        raise UsageError(f"The 'iterations' value must be from {ITERATIONS_MIN} to {ITERATIONS_MAX} for add-scram")
+    user = ScramUser(match[1], fields["name"], fields.get("password", ""))
+    return scram_record(user, decoded.get("salt", secrets.token_bytes(32)), iterations, decoded.get("saltedpassword"))

@@ -26,6 +26,10 @@ SnapshotHeaderRecord 0-0 flexible 0+
 SnapshotFooterRecord 0-0 flexible 0+
   version i16
 
+KRaftVersionRecord 0-0 flexible 0+
+  version i16
+  kraft_version i16
+
 VotersRecord 0-0 flexible 0+
   version i16
   voters [{}]

@@ -1,0 +1,64 @@
+"""Formats the directories of a Kafka node (``quorate format kafka``)."""
+
+import os
+import shlex
+import socket
+from collections.abc import Sequence
+
+from quorate.common import properties
+from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.errors import UsageError
+from quorate.kafka.config import parser, variables
+from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.log.meta_properties import PROPERTIES
+from quorate.kafka.storage_format import FormatPlan
+from quorate.node.kafka import directories
+from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
+
+
+def load(file: str | None, overrides: Sequence[str] = ()) -> ServerConfig:
+    """Return the configuration from a file, or else from the images' variables. Raises UsageError."""
+    ignored, added = IgnoredSettings(False), parser.overrides([*overrides])
+    if file is None:
+        image = variables.read(os.environ, added, ignored)
+        return parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
+    settings = [*from_properties(properties.read(file), file), *added]
+    return parser.build(settings, file, socket.gethostname(), os.environ, ignored)
+
+
+def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
+    """Format the directories that are not formatted, and return a summary with the next step.
+
+    Args:
+        config: The node's configuration.
+        cluster_id: If empty, that of the node's formatted directories, or a random one for a new cluster.
+        joins: Whether the cluster exists already.
+
+    Raises:
+        UsageError: There is nothing to format, the cluster id is missing or wrong, or the node is running.
+        StorageError: A directory cannot be read or written.
+    """
+    found = directories.survey(config)
+    if found.failures:
+        raise UsageError(next(iter(found.failures.values())))
+    if found.identities and not (joins and found.unformatted):
+        advice = f". To format {', '.join(found.unformatted)}, use --join" if found.unformatted else ""
+        raise UsageError(f"{next(iter(found.identities))} is already formatted, for cluster {found.cluster_id}{advice}")
+    is_dynamic = directories.is_dynamic(config)
+    is_alone = config.controller and not is_dynamic and len(config.voters) == 1
+    if joins and is_alone and config.metadata_dir in found.unformatted:
+        raise UsageError(f"{config.file}: controller.quorum.voters has no other controller whose cluster it could join")
+    cluster_id = cluster_id or found.cluster_id
+    if not cluster_id and (joins or not config.controller):
+        raise UsageError(f"--cluster-id is missing, expected the cluster.id from the {PROPERTIES} of a controller")
+    cluster_id = cluster_id or directories.new_cluster_id()
+    voters = directories.standalone(config) if is_dynamic and not joins else {}
+    restrict_umask()
+    switch_to_owner(config.metadata_dir)
+    paths = directories.format_directories(config, FormatPlan(cluster_id, joins, voters))
+    summary = f"formatted {', '.join(paths)} for cluster {cluster_id}"
+    if joins or not config.controller:
+        return summary
+    # A second founder of a dynamic quorum would begin a cluster of its own.
+    options = f"{'--join' if is_dynamic else '--new-cluster'} --cluster-id={shlex.quote(cluster_id)}"
+    return f"{summary}; format any other node with `quorate format kafka SERVER.PROPERTIES {options}`"
