@@ -154,7 +154,7 @@ class Nodes:
             values=self.values,
         )
 
-    def format(self, node: int, plan: Format) -> None:
+    def format(self, node: int, plan: FormatPlan) -> None:
         """Format those directories of a stopped node that are not formatted."""
         self._formats += 1
         format_files(self.config(node), plan, partial(self.files, node), Random(f"{self.seed} {self._formats}"))

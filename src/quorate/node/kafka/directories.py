@@ -52,7 +52,7 @@ def survey(config: ServerConfig) -> Survey:
         return Survey(disks, config, {})
 
 
-def format_directories(config: ServerConfig, plan: Format) -> list[str]:
+def format_directories(config: ServerConfig, plan: FormatPlan) -> list[str]:
     """Lock the directories, and do as ``format_node`` does. This starts no thread, so the caller may fork later."""
     found = survey(config)
     found.require_cluster(plan.cluster_id)
@@ -72,7 +72,7 @@ def format_as_image(config: ServerConfig, cluster_id: str, users: Sequence[Scram
     return format_directories(config, as_image(config, FormatPlan(cluster_id, users=records)))
 
 
-def as_image(config: ServerConfig, plan: Format) -> FormatPlan:
+def as_image(config: ServerConfig, plan: FormatPlan) -> FormatPlan:
     """Make a controller of a dynamic quorum its founder if it is the only bootstrap server, and otherwise a joiner."""
     if not is_dynamic(config):
         return plan
