@@ -177,6 +177,10 @@ class Agreement:
 
     def _become(self, state: AgreementState | None) -> None:
         """Replace the member, and end all sessions, because they belong to the old one."""
+        if (old := self.replica) is not None and old.version:
+            # The file holds one state for each master, so the log keeps the one that is given up.
+            value = old.value.decode("ascii", "backslashreplace")
+            log.warning("leaving group %016x of %s, whose last agreed state was %s", old.group, self.master.name, value)
         if state != self.master.config.agreement:
             self.master.config.agreement = state
             self._persistence.changed()
