@@ -62,9 +62,6 @@ class _Process(DelegatingEnvironment):
     def report_role(self, role: str) -> None:
         """Do nothing: there is no service manager."""
 
-    def collect_garbage(self) -> None:
-        """Do nothing: the test's process collects garbage by itself."""
-
 
 class Server:
     """One server on a machine that can crash and lose its disk. ``part`` is None while it is down."""

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Sequence
+from copy import deepcopy
 from functools import partial
 from typing import Any
 
@@ -161,18 +162,45 @@ def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplo
 
 
 @pytest.mark.slow
-def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
+def test_a_running_server_that_is_removed_joins_again_with_its_log() -> None:
     cluster = VirtualCluster(1, 3, 0)
     removed, other = followers(cluster)
     other.succeed("PUT", "kv/a", 1)
     index = index_of(removed.call("GET", "kv/a"))
-    queries = [removed.begin("GET", f"kv/a?index={index}{mode}") for mode in ("", "&stale")]
+    id_, query = removed.state.id, removed.begin("GET", f"kv/a?index={index}")
     assert other.call("DELETE", f"operator/raft/peer?id={removed.name}").status == 200
     listed = json.loads(other.call("GET", "operator/raft/configuration?stale").body)["Servers"]
     assert sorted(one["Node"] for one in listed) == sorted([cluster.leader().name, other.name])
+    other.succeed("PUT", "kv/a", 2)
     cluster.await_voters(cluster.servers)
-    assert [response.status for (response,) in queries] == [500, 500]
-    assert removed.succeed("GET", "kv/a?raw") == 1
+    assert query, "the blocking query has ended"
+    assert removed.state.id == id_
+    assert removed.succeed("GET", "kv/a?raw") == 2
+
+
+def test_a_cold_copy_of_the_servers_stops_beside_the_original(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = VirtualCluster(1, 2, 2)
+    originals, copies = cluster.servers[:2], cluster.servers[2:]
+    for original, copy in zip(originals, copies, strict=True):
+        original.crash()
+        copy.folders, copy.may_exit = deepcopy(original.folders), True
+        original.start()
+    cluster.await_voters(originals)
+    contacts = originals[0].state.contacts
+    for copy in copies:
+        copy.start()
+    cluster.write(originals[0])
+    assert cluster.run(5, lambda: all(copy.part is None for copy in copies))
+    assert "is a copy, and its original runs at 10.0.0.1:8300" in caplog.text
+    assert [one.state.contacts for one in originals] == [contacts, contacts]
+    cluster.assert_nothing_is_lost(originals)
+    # Without the original, a copy is a server that has moved.
+    for original, copy in zip(originals, copies, strict=True):
+        original.crash()
+        copy.folders = original.folders
+        copy.start()
+    cluster.await_voters(copies)
+    cluster.assert_nothing_is_lost(copies)
 
 
 def test_a_removed_server_does_not_remove_others_for_a_token_that_was_deleted_since() -> None:

@@ -166,7 +166,7 @@ def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_
     assert cluster.run(10, lambda: left.part is None)
     last.wipe()
     left.start()
-    assert cluster.run(1, lambda: bool(left.state.previous_id))
+    assert cluster.run(1, lambda: not left.state.removed)
     left.crash()
     left.write_peers([left])
     left.start()

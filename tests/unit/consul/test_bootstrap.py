@@ -58,7 +58,9 @@ class Server:
         env.listen("", SERVER_PORT, multiplexer.accept)
         env.listen("", AGENT_PORT, HttpServer(env, lambda request: Response(200, address.encode())).accept)
         stored = records.load(self.disk, "server")
-        self.membership = ServerMembership(env, multiplexer, self.disk, stored, describe, self._changed, pytest.fail)
+        self.membership = ServerMembership(
+            env, multiplexer, self.disk, "", stored, describe, self._changed, pytest.fail
+        )
         self.membership.start(self._joins)
 
     def _changed(self) -> None:

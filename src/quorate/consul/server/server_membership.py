@@ -38,6 +38,7 @@ class ServerMembership:
         env: The environment for connections to agent ports.
         multiplexer: The server port.
         disk: The directory of the state file.
+        folder: The path of ``disk``, for messages.
         stored: The state in that file, or None.
         describe: Returns this server's status for a state.
         changed: Called when a new ``state`` is durable, and after each poll.
@@ -49,6 +50,7 @@ class ServerMembership:
         env: Environment,
         multiplexer: Multiplexer,
         disk: Disk,
+        folder: str,
         stored: State | None,
         describe: Callable[[State], Status],
         changed: Callable[[], None],
@@ -56,9 +58,12 @@ class ServerMembership:
     ) -> None:
         self.state = stored or State(env.secret(8).hex())
         """The durable state."""
+        self.stays_out = False
+        """True from this server's removal until ``rejoin``. A restart ends that too."""
         self.discovery = Discovery(env, multiplexer, self.status, self._step)
         self._env = env
         self._disk = disk
+        self._set_aside = records.set_aside_command(folder)
         self._describe = describe
         self._changed = changed
         self._failed = failed
@@ -68,16 +73,18 @@ class ServerMembership:
 
     def start(self, joins: Iterable[tuple[str, int]]) -> None:
         """Start looking for other servers at the agent ports ``joins``."""
-        if not self.status().recovering:
-            self.rejoin()
         self.discovery.start(joins)
 
     def rejoin(self) -> None:
-        """If this server was removed, join again with a new ID."""
-        old = self.state
-        if old.removed:
-            new = old._replace(id=self._env.secret(8).hex(), served=False, removed=False, previous_id=old.id)
-            self._save(new._replace(store_id=self._draw_store_id(old)))
+        """If this server was removed, ask to be added again. It keeps its ID and its log."""
+        self.stays_out = False
+        self._step()
+
+    @property
+    def former_address(self) -> str:
+        """The stored address of this server if it has another one now, until it is known to be no copy."""
+        stored = self.state.contact(self.state.id)
+        return "" if stored is None or stored.address == self.status().contact.address else stored.address
 
     def found_successor(self, founder: Voter) -> None:
         """Become the only founder of a cluster that replaces this one, unless another server has done so first."""
@@ -96,7 +103,10 @@ class ServerMembership:
 
     def statuses(self) -> dict[str, Status]:
         """Return the status of this server and of the responding servers of its cluster, by ID."""
-        everybody = [*self.discovery.statuses(), self.status()]
+        # If a copy of a server responds too, the one at the stored address comes later, and wins.
+        stored = {(contact.id, contact.address) for contact in self.state.contacts}
+        others = sorted(self.discovery.statuses(), key=lambda one: (one.contact.id, one.contact.address) in stored)
+        everybody = [*others, self.status()]
         return {status.contact.id: status for status in everybody if status.state.cluster == self.state.cluster}
 
     def contacts(self) -> dict[str, Contact]:
@@ -126,6 +136,7 @@ class ServerMembership:
             if error is not None:
                 self._failed(str(error))
             elif not self._stopped:
+                self.stays_out |= state.removed and not self.state.removed
                 self.state, self._saving, self._saved_at = state, False, self._env.now()
                 self._step()
                 self.discovery.announce()
@@ -143,26 +154,41 @@ class ServerMembership:
         for other in others:
             if self.state.cluster in other.state.ancestors and not other.recovering:
                 return self._succeed(own, other)
-        if own.recovering or self.state.removed:
+        if own.recovering or self.stays_out or self._may_be_copy(others):
             return self.state
+        if self.state.removed:
+            return self.state._replace(removed=False)
         for other in others:
             if other.state.cluster not in ("", self.state.cluster, *self.state.ancestors):
                 self.discovery.warn(
                     f"server {other.contact.name} at {other.contact.address} belongs to another cluster; to make it"
-                    " join this one, empty its data_dir and start it without -bootstrap or -bootstrap-expect=1"
+                    " join this one, move the directory server in its data_dir away, and start it without -bootstrap or"
+                    " -bootstrap-expect=1"
                 )
         newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
         newest = newest if newest.log_index > self.state.log_index else self.state
         served = self.state.served or (own.healthy and own.journaled)
         return self._with_voters(newest.voters, newest.log_index)._replace(served=served)
 
+    def _may_be_copy(self, others: list[Status]) -> bool:
+        """Return whether this server may still run at its former address. Stop if it does."""
+        if not (address := self.former_address):
+            return False
+        if not any(other.contact.id == self.state.id for other in others):
+            return not self.discovery.tried
+        self._failed(
+            f"this data_dir is a copy, and its original runs at {address}; stop that one if the server has moved. For"
+            f" another server, run `{self._set_aside}`. To copy a cluster, use `consul snapshot save` and `restore`"
+        )
+        return True
+
     def _succeed(self, own: Status, successor: Status) -> State:
         """Join the cluster that was recovered from this one, or stop if this server may have writes that it lacks."""
-        if own.recovering or not self.state.served:
+        if own.recovering or not self.state.served or self.state.former_voter:
             return self._enter(State(self._env.secret(8).hex()), successor.state)
         self._failed(
             f"{successor.contact.name} has recovered the cluster without this server; to give up this server's data"
-            " and join, start it with the same raft/peers.json, or with an empty data_dir"
+            f" and join, start it with the same raft/peers.json, or run `{self._set_aside}`"
         )
         return self.state
 

@@ -1,6 +1,7 @@
 """The state that a server keeps in ``server/state.json``, and the status that it shows to the other servers."""
 
 import json
+import shlex
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
@@ -20,7 +21,7 @@ class Contact(NamedTuple):
     """A server's names and current addresses."""
 
     id: str
-    """Random. A server that has lost its data, or was removed, comes back with a new one."""
+    """Random. A server that has lost its data comes back with a new one."""
     name: str
     node_id: str
     address: str
@@ -30,7 +31,7 @@ class Contact(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A server with its member ID in the store, which is never reused."""
+    """A server with its member ID in the store. It keeps both as long as its data."""
 
     id: str
     store_id: int
@@ -79,11 +80,14 @@ class State(NamedTuple):
     served: bool = False
     """True once this server has served as a voter. From then on, its log must not be empty."""
     removed: bool = False
-    """True if this server was a voter and is none now."""
-    previous_id: str = ""
-    """The ID that this server had before it was removed. Its data is obsolete once the server votes again."""
+    """True from this server's removal until it asks to be added again."""
     ancestors: tuple[str, ...] = ()
     """The IDs of the clusters from which ``cluster`` was recovered, oldest first."""
+
+    @property
+    def former_voter(self) -> bool:
+        """Whether this server was removed, and has not been added again."""
+        return self.removed or (self.served and self.voter(self.id) is None)
 
     def voter(self, id_: str) -> Voter | None:
         return next((voter for voter in self.voters if voter.id == id_), None)
@@ -154,9 +158,14 @@ def _typed(kind: Any, value: Any) -> Any:
     return value
 
 
+def set_aside_command(folder: str) -> str:
+    """Return the command after which the server in ``folder`` starts as a new one."""
+    return shlex.join(["mv", folder, f"{folder}.set-aside"])
+
+
 def advice_for(folder: str) -> str:
     """Return the end of the message about a damaged or missing file of the server in ``folder``."""
-    return f"restore it, or remove {folder} so that this server joins the others as a new one"
+    return f"restore it, or run `{set_aside_command(folder)}` so that this server joins the others as a new one"
 
 
 def load(disk: Disk, folder: str) -> State | None:
@@ -173,7 +182,7 @@ def load(disk: Disk, folder: str) -> State | None:
         state = decode(State, disk.read(FILE))
     except ValueError as error:
         raise CorruptionError(f"{folder}/{FILE}", 0, f"the file is damaged ({error}); {advice}") from None
-    if state.cluster and not state.removed and not disk.exists(f"{state.id}/{STORE}"):
+    if state.cluster and not disk.exists(f"{state.id}/{STORE}"):
         raise CorruptionError(f"{folder}/{state.id}/{STORE}", 0, f"the directory is missing; {advice}")
     return state
 

@@ -78,8 +78,6 @@ class Recovery:
         self._raft = os.path.join(config.data_dir, RAFT)
         self._stored = stored = stored or State("")
         self._rank: tuple[int, ...] = ()
-        self._source = ""
-        """The server ID whose log has that rank."""
         self._writing: FileDisk | MemoryDisk | None = None
         self._founding = False
         self._seen: dict[str, Status] = {}
@@ -92,13 +90,10 @@ class Recovery:
             if not self.pending:
                 return
             self._others = _other_addresses(raft.read(PEERS), f"{self._raft}/{PEERS}", config)
-        # A removed server that could not join again has only the log of its previous ID.
-        is_left_over = stored.ancestors and not stored.served and not stored.previous_id
-        for id_ in (stored.id, stored.previous_id):
-            if id_ and not self._rank and not is_left_over and disk.exists(f"{id_}/{STORE}"):
-                self._source = id_
-                found, end, _, _ = self._read()
-                self._rank = (len(stored.ancestors), found.accepted, end) if end else ()
+        is_left_over = stored.ancestors and not stored.served
+        if stored.id and not is_left_over and disk.exists(f"{stored.id}/{STORE}"):
+            found, end, _, _ = self._read()
+            self._rank = (len(stored.ancestors), found.accepted, end) if end else ()
         if not self._rank:
             log.warning("ignoring %s/%s: this server has no data to recover", self._raft, PEERS)
 
@@ -141,10 +136,9 @@ class Recovery:
 
     def _read(self) -> tuple[GroupLog, int, Restorer, list[bytes]]:
         """Return the server's journal, its last index, its snapshot, and the commands after that."""
-        path, restorer = os.path.join(self._folder, self._source, STORE, ""), Restorer()
-        member = self._stored.store_id if self._source == self._stored.id else 0
+        path, restorer = os.path.join(self._folder, self._stored.id, STORE, ""), Restorer()
         with closing(self._open_disk(path[:-1])) as disk:
-            found, _ = Journal(disk, folder=path).recover(superblock.read(disk, member, path))
+            found, _ = Journal(disk, folder=path).recover(superblock.read(disk, self._stored.store_id, path))
             history, _, commands = offline.read(disk, found, restorer, path)
         return found, history.end, restorer, commands
 

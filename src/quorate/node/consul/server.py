@@ -6,7 +6,6 @@ Nothing else reaches the store, because its protocol has no ACL tokens.
 
 import logging
 import os
-import shutil
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from functools import partial
@@ -54,7 +53,7 @@ log = logging.getLogger(__name__)
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
 _RETIRE_AFTER: Final = 10 * SECOND
-"""The time for which the store of a removed server keeps running, so that the requests that it holds time out."""
+"""The time after which a removed server asks to be added again."""
 _NO_QUORUM_AFTER: Final = 15 * SECOND
 _CONSULS_DATA: Final = ("raft.db", "wal", "snapshots")
 
@@ -67,7 +66,7 @@ class _Phase(Enum):
     RUNNING = auto()
     """The server is in a cluster, or is looking for one."""
     RETIRING = auto()
-    """The server was removed against its will. After ``_RETIRE_AFTER``, it joins again with a new ID."""
+    """The server was removed against its will, or its cluster was replaced. It joins after ``_RETIRE_AFTER``."""
     LEAVING = auto()
     """The server has asked for its removal, and serves until then."""
     LEFT = auto()
@@ -157,7 +156,7 @@ class ServerPart:
         open_disk = self._open_disk or partial(FileDisk, loop=env.loop)
         self._recovery = Recovery(env, config, open_disk, self._disk, self._folder, stored, self._fail)
         self._membership = ServerMembership(
-            agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
+            agents, self._multiplexer, self._disk, self._folder, stored, self._describe, self._update, self._fail
         )
         self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
         others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
@@ -187,7 +186,7 @@ class ServerPart:
         return self._serve(request)
 
     def _serve(self, request: Request) -> Response | Pending:
-        if self._registry is None or self._phase not in _SERVING:
+        if self._registry is None or not self._serving:
             return self._leaderless(request)
         if request.path.startswith(AGENTS):
             return self._registry.api.agents.route(request)
@@ -196,13 +195,18 @@ class ServerPart:
             return self._leaderless(request)
         return self._registry.route(request)
 
+    @property
+    def _serving(self) -> bool:
+        """Whether the store gets requests. That of a former voter is outdated until it was added again."""
+        return self._phase in _SERVING and not self._membership.state.former_voter
+
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
         return (self._leaderless if self._registry is None else self._registry.api.router).larger(request, size)
 
     def leader(self) -> Contact | None:
         """Return the server to which the store sends its writes, or None."""
-        return None if self._autopilot is None or self._phase not in _SERVING else self._autopilot.leader()
+        return None if self._autopilot is None or not self._serving else self._autopilot.leader()
 
     @property
     def healthy(self) -> bool:
@@ -350,11 +354,11 @@ class ServerPart:
         if self._phase is _Phase.STOPPED:
             return
         state = self._membership.state
-        removed = self._store is not None and (state.removed or state.id != self._store_owner)
+        removed = self._store is not None and (self._membership.stays_out or state.id != self._store_owner)
         if removed and self._phase is _Phase.LEAVING:
             self._enter(_Phase.LEFT)
         elif removed and self._phase is _Phase.RUNNING:
-            log.warning("this server is no member of the cluster any more, and will join it as a new one")
+            log.warning("this server is no member of the cluster any more, and will join it again")
             self._enter(_Phase.RETIRING)
             self._env.call_at(self._env.now() + _RETIRE_AFTER, self._retire)
         try:
@@ -363,7 +367,7 @@ class ServerPart:
         except QuorateError as error:
             self._fail(str(error))
             return
-        if self._autopilot is not None and self._registry is not None and self._phase in _SERVING:
+        if self._autopilot is not None and self._registry is not None and self._serving:
             self._autopilot.step()
             if len(self._registry.registry.members.alive) < len(state.voters):
                 self._registry.registry.members.poll()
@@ -378,8 +382,6 @@ class ServerPart:
             self._membership.discovery.announce()
             if healthy:
                 self._sync_agent(lambda: None)
-            if healthy and state.previous_id and self._open_disk is None:
-                shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 
     def _warn_of_lost_quorum(self) -> None:
         voters, statuses = self._membership.state.voters, self._membership.statuses()
@@ -390,16 +392,16 @@ class ServerPart:
             )
 
     def _retire(self) -> None:
-        """Stop the store of a former ID, and join again."""
+        """Join again. The store keeps running with its log, unless it belongs to a cluster that was replaced."""
         if self._phase is not _Phase.RETIRING or self._store is None or self._registry is None:
             return
-        self._registry.registry.barrier.close()
-        self._listeners.pop().close()
-        self._store.stop()
-        self._registry.stop(lambda: None)
-        self._env.call_at(self._env.now() + _RETIRE_AFTER, self._env.collect_garbage)
-        self._env.advanced.clear()
-        self._store = self._registry = self._autopilot = None
+        if self._membership.state.id != self._store_owner:
+            self._registry.registry.barrier.close()
+            self._listeners.pop().close()
+            self._store.stop()
+            self._registry.stop(lambda: None)
+            self._env.advanced.clear()
+            self._store = self._registry = self._autopilot = None
         self._enter(_Phase.RUNNING)
         self._membership.rejoin()
         self._update()
@@ -417,7 +419,7 @@ class ServerPart:
 
     def _start_parts(self) -> None:
         state, env, config = self._membership.state, self._env, self._config
-        if not state.cluster or state.removed or self._store is not None or self._recovery.pending:
+        if not state.cluster or self._store is not None or self._recovery.pending or self._membership.former_address:
             return
         settings = self._store_config(state)
         store = StorePart(env, self._members_env, settings, self._backlog, self._update_soon, self._open_disk)
@@ -469,7 +471,7 @@ class ServerPart:
             tuple([voter.store_member() for voter in voters]),
             cluster=state.cluster,
             join=not founder,
-            rejoin=f"mv {self._folder} {self._folder}.set-aside",
+            rejoin=records.set_aside_command(self._folder),
         )
         store = store._replace(election_timeout_ms=store.election_timeout_ms * config.raft_multiplier)
         return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store
@@ -484,7 +486,7 @@ def _check_files(folder: str, state: State | None) -> None:
     if state is None:
         if any(_has_data(os.path.join(folder, name, records.STORE)) for name in os.listdir(folder)):
             raise CorruptionError(os.path.join(folder, records.FILE), 0, f"the file is missing; {advice}")
-    elif state.served and not state.removed and not _has_data(path := os.path.join(folder, state.id, records.STORE)):
+    elif state.served and not _has_data(path := os.path.join(folder, state.id, records.STORE)):
         raise CorruptionError(path, 0, f"the directory is empty; {advice}")
 
 

@@ -116,7 +116,7 @@ class StorePart:
     def members(self) -> list[PaxosMember]:
         """Return the current members."""
         assert self.host is not None
-        return [*map(self.host.resolve, self.host.group.peer.members)]
+        return [*map(self.host.settings.resolve, self.host.group.peer.members)]
 
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None

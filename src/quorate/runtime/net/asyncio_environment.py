@@ -6,7 +6,6 @@ A connection is a ``stream.Stream``, or a ``tls_stream.TlsStream`` with TLS.
 import asyncio
 import copy
 import errno
-import gc
 import logging
 import os
 import socket
@@ -175,11 +174,6 @@ class AsyncioEnvironment:
         if self.ended is None:
             raise RuntimeError("this environment is not run by quorate.runtime.loop")
         self.ended(status)
-
-    def collect_garbage(self) -> None:
-        """Free a large part of the process that has stopped. ``runtime.loop`` otherwise never collects old objects."""
-        gc.unfreeze()
-        gc.collect()
 
     def report_role(self, role: str) -> None:
         """Report the process's role to its service manager. ``sd_notify.ELECTING`` means that it is not serving."""
