@@ -246,7 +246,9 @@ class Kernel:
         for owner in (asyncio, asyncio.events, uvloop):
             self._replace(owner, "new_event_loop", EventLoop)
         self._replace(signal, "signal", self._set_signal_handler)
-        self._replace(syscalls, "send_file", lambda *_: 0)
+        for name in ("send_file", "fsync", "fdatasync"):
+            self._replace(syscalls, name, lambda *_: 0)
+        self._replace(syscalls, "allocate", os.ftruncate)
         self._replace(fcntl, "lockf", self._lock)
         open_disk = file_disk.FileDisk.__init__
 

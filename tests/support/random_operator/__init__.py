@@ -5,6 +5,8 @@
     driver      what the operator needs of a service, in real or in virtual time
     volumes     the folders of the members, and which items their files contain
     model       the steps, the invariants, and the repair by following the messages
+    virtual     the same processes and ports in virtual time
+    clusters    the clusters by name
     machine     the Hypothesis state machine that chooses the steps
     system      processes, ports and slow links
     servers     the base of the drivers: store, kafka, zookeeper and consul

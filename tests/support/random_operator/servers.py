@@ -18,7 +18,6 @@ from tests.support.random_operator.system import Process, System
 HOST = "127.0.0.1"
 ATTEMPT_S = 1.0
 """The timeout of one read or write. A cluster without a quorum uses it up."""
-_POLL_S = 0.2
 
 
 class Servers(Driver):
@@ -89,7 +88,7 @@ class Servers(Driver):
             waited = time.monotonic() - began
             if waited > (seconds or self.system.timeout_s):
                 return False
-            time.sleep(min(0.03 + waited / 5, _POLL_S if waited < 5 else 1.0))
+            time.sleep(self.system.pause_s(waited))
         return True
 
     def settle(self) -> None:

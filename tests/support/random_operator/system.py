@@ -39,6 +39,10 @@ class System:
     def __init__(self) -> None:
         self._listeners: list[socket.socket] = []
 
+    def pause_s(self, waited_s: float) -> float:
+        """Return the time until a condition is polled again."""
+        return min(0.03 + waited_s / 5, 0.2 if waited_s < 5 else 1.0)
+
     def spawn(self, command: Sequence[str], log: Path) -> Process:
         """Start a server, which appends its output to ``log``."""
         with log.open("ab") as out:

@@ -27,7 +27,9 @@ def _extents(path: Path) -> Iterator[bytes]:
 def items_in(folder: Path) -> set[str]:
     """Return the items whose names are in a file below the folder."""
     files = (Path(parent, name) for parent, _, names in os.walk(folder) for name in names)
-    return {name.decode() for file in files for data in _extents(file) for name in ITEM.findall(data)}
+    # Most bytes are zeros, which take much longer to search than to delete.
+    texts = (data.translate(None, b"\0") for file in files for data in _extents(file))
+    return {name.decode() for text in texts for name in ITEM.findall(text)}
 
 
 class Volumes:
