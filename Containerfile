@@ -81,6 +81,6 @@ WORKDIR /data
 VOLUME /data
 # SERVES is the address that the health check probes. Set it to the port of the server that the container runs.
 ENV SERVES=127.0.0.1:2181
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["sh", "-c", "exec quorate status --ignore-masters \"$SERVES\""]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["sh", "-c", "exec quorate status --members-only \"$SERVES\""]
 ENTRYPOINT ["quorate"]
 CMD ["--help"]

@@ -12,7 +12,7 @@ x-node: &node
     target: kafka
   restart: unless-stopped
   healthcheck:
-    test: [CMD, quorate, status, "127.0.0.1:9092"]
+    test: [CMD, quorate, status, --members-only, "127.0.0.1:9092"]
     interval: 10s
     start_period: 30s
 

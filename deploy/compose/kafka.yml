@@ -13,7 +13,7 @@ services:
       target: kafka
     restart: unless-stopped
     healthcheck:
-      test: [CMD, quorate, status, "127.0.0.1:9092"]
+      test: [CMD, quorate, status, --members-only, "127.0.0.1:9092"]
       interval: 10s
       start_period: 30s
     ports: ["127.0.0.1:9092:9092"]

@@ -12,7 +12,7 @@ x-member: &member
     target: zookeeper
   restart: unless-stopped
   healthcheck:
-    test: [CMD, quorate, status, "127.0.0.1:2181"]
+    test: [CMD, quorate, status, --members-only, "127.0.0.1:2181"]
     interval: 10s
     start_period: 30s
 

@@ -101,5 +101,5 @@ def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:
     return service._replace(
         probes=tuple(map(secured, service.probes)),
         status=lambda responses: service.status([rest(response) for response in responses]),
-        monitored_problems=lambda responses: service.monitored_problems([rest(response) for response in responses]),
+        health=lambda responses: service.health([rest(response) for response in responses]),
     )

@@ -172,7 +172,8 @@ class Prober:
             except self.would_block:
                 return
             except OSError as error:
-                self.finish(pending_probe, b"", error.strerror or str(error))
+                # A server that closes the connection before it has read the whole request resets it.
+                self.finish(pending_probe, pending_probe.received, error.strerror or str(error))
                 return
             pending_probe.received += data
             if len(pending_probe.received) > MAX_REPLY_BYTES:

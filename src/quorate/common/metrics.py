@@ -31,6 +31,11 @@ def gauge(name: str, text: str, value: Number) -> Family:
     return Family(name, "gauge", text, [("", value)])
 
 
+def ready_gauge(ready: bool) -> Family:
+    """Return the gauge that is 1 while a member's ``Health`` has no ``problem``."""
+    return gauge("quorate_ready", "1 if a quorum confirms this member, and it has the committed state", int(ready))
+
+
 def counter(name: str, text: str, value: Number) -> Family:
     """Return a counter without labels. ``name`` includes the suffix ``_total``."""
     return Family(name, "counter", text, [("", value)])

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
+from quorate.cluster.verdict import Verdict, verdict_of
 from quorate.common.environment import Environment
 from quorate.common.time_units import SECOND
 from quorate.console.progress import epoch, lag, progress_of
@@ -13,11 +14,10 @@ from quorate.net.oneshot import OneShot
 
 TIMEOUT: Final = 2 * SECOND
 """The timeout for connecting. The same time again is allowed for the response."""
-SERVING: Final = "serving"
 
 
 class MemberRow(NamedTuple):
-    """A member. ``state`` is serving, failing, not serving or unreachable, and ``values`` are by column name."""
+    """A member. ``state`` is that of the verdict, and ``values`` are by column name."""
 
     address: str
     state: str
@@ -31,6 +31,8 @@ class MemberTable(NamedTuple):
     name: str
     columns: Sequence[str]
     members: list[MemberRow]
+    problems: Sequence[str] = ()
+    """The problems of the verdict, unless it is green."""
 
 
 async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Address]]) -> list[MemberTable]:
@@ -38,14 +40,26 @@ async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Addre
     members = [(SERVICES[name], address) for name, found in addresses.items() for address in found]
     responses = await asyncio.gather(*[_probe(env, *member) for member in members])
     everyone = [progress_of(*member, own) for member, own in zip(members, responses, strict=True)]
-    tables: dict[str, MemberTable] = {}
-    for (service, (host, port)), own_responses, own in zip(members, responses, everyone, strict=True):
-        peers = [one for (other, _), one in zip(members, everyone, strict=True) if other is service]
-        first = {"epoch": epoch(own, everyone), f"lag ({service.measure.unit})": lag(own, peers)}
-        columns = list(dict.fromkeys((*first, *service.columns)))
-        table = tables.setdefault(service.name, MemberTable(service.name, columns, []))
-        table.members.append(_row(service, f"{host}:{port}", own_responses[: len(service.probes)], first))
-    return list(tables.values())
+    tables = []
+    for name in filter(addresses.get, addresses):
+        service = SERVICES[name]
+        own = {
+            f"{host}:{port}": (replies[: len(service.probes)], progress)
+            for (other, (host, port)), replies, progress in zip(members, responses, everyone, strict=True)
+            if other is service
+        }
+        # A cluster with one Redis server is not meant to fail over.
+        no_failover = name == "sentinel" and len(addresses.get("redis", ())) == 1
+        evidence = {address: service.evidence(replies) for address, (replies, _) in own.items()}
+        verdict = verdict_of(evidence, members_only=no_failover)
+        peers, unit = [progress for _, progress in own.values()], f"lag ({service.measure.unit})"
+        rows = [
+            _row(service, address, replies, verdict, {"epoch": epoch(progress, everyone), unit: lag(progress, peers)})
+            for address, (replies, progress) in own.items()
+        ]
+        columns = list(dict.fromkeys(("epoch", unit, *service.columns)))
+        tables.append(MemberTable(name, columns, rows, () if verdict.green else list(verdict.problems)))
+    return tables
 
 
 async def _probe(env: Environment, service: Service, address: Address) -> list[bytes]:
@@ -62,12 +76,10 @@ async def _probe(env: Environment, service: Service, address: Address) -> list[b
     return await asyncio.gather(*map(send, service.probes + service.measure.probes))
 
 
-def _row(service: Service, address: str, responses: list[bytes], first: dict[str, str]) -> MemberRow:
+def _row(service: Service, address: str, responses: list[bytes], verdict: Verdict, first: dict[str, str]) -> MemberRow:
     """Return a member's row. ``first`` has the values of the leading columns, by column name."""
-    status = service.status(responses)
+    status, state = service.status(responses), verdict.states[address]
     if status is None or not status[0]:
-        return MemberRow(address, "unreachable" if status is None else "not serving")
+        return MemberRow(address, state)
     values = first | dict(zip(service.columns, status[1:], strict=True))
-    if failing := service.failing(responses):
-        return MemberRow(address, "failing", f"{status[0]} ({failing})", values)
-    return MemberRow(address, SERVING, status[0], values)
+    return MemberRow(address, state, verdict.label(address, status[0]), values)

@@ -9,6 +9,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Listener
+from quorate.common.health import CLUSTER, Health
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError, StorageError
 from quorate.kafka.apis.admin.acls import AclApis
@@ -37,9 +38,11 @@ from quorate.kafka.log_dir_checks import Disks, StorageDirectories, StorageDirec
 from quorate.kafka.metadata.image import BROKER, Endpoint, MetadataDelta
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.quotas import ClientQuotaManager
+from quorate.kafka.network.request import Request
 from quorate.kafka.network.sasl_server import SaslServerAuthenticator
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.network.transports import Transports
+from quorate.kafka.partition_health import partition_problems
 from quorate.kafka.quorum.broker_lifecycle import BrokerLifecycleManager, RegistrationData
 from quorate.kafka.quorum.member import ControllerMember
 from quorate.kafka.quorum.observer import MetadataObserver
@@ -92,6 +95,8 @@ class KafkaNode:
         self.config = config
         self._failed = failed
         self._ready = ready
+        self.changed: Callable[[], None] = lambda: None
+        """Called when ``problem`` or the active controller may have changed."""
         self.folders = StorageDirectories(env, disks, config, unusable or {})
         cluster_id = self.folders.cluster_id
         self.dynamic = DynamicBrokerConfig(config)
@@ -109,6 +114,7 @@ class KafkaNode:
                 sweep_max,
                 has_partitions=self.folders.has_partitions,
             )
+            self.metadata.dispatcher.health = lambda request: self.health()
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:
             self.metadata = MetadataObserver(
@@ -117,6 +123,25 @@ class KafkaNode:
         self.metadata.listen(self.dynamic)
         if config.broker:
             self.broker = Broker(self, thresholds)
+
+    @property
+    def problem(self) -> str:
+        """The reason why a quorum does not confirm this node, with the remedy, or an empty string."""
+        if self.metadata.problem or self.broker is None:
+            return self.metadata.problem or ""
+        lifecycle = self.broker.lifecycle
+        return "it is recovering its logs. Wait for that" if lifecycle is None else lifecycle.problem
+
+    def health(self) -> Health:
+        """Return the evidence for ``quorate status``. It takes time proportional to the number of partitions."""
+        image, quorum = self.metadata.image, self.metadata.health()
+        brokers = [str(broker) for broker in sorted(image.brokers) if not image.brokers[broker].fenced]
+        partitions = partition_problems(image, TopicConfigs(self.config, image), self.config.node_id)
+        return quorum._replace(
+            problem=self.problem,
+            cluster_problems=[*quorum.cluster_problems, *partitions],
+            view={CLUSTER: image.cluster_id, **quorum.view, "brokers": ", ".join(brokers)},
+        )
 
     def _metadata_failed(self, reason: str) -> None:
         """Stop without a controlled shutdown, during which the broker would serve on outdated metadata."""
@@ -129,6 +154,7 @@ class KafkaNode:
         serves = not self.config.broker or (self.broker is not None and self.broker.connections.serving)
         if serves and self.metadata.leader >= 0:
             self._ready()
+        self.changed()
 
     def start(self) -> None:
         """Start the node. Raises UsageError if a port is unavailable, StorageError or CorruptionError."""
@@ -224,6 +250,12 @@ class Broker:
         self.dispatcher.add(sasl.handlers())
         if sasl.max_bytes:  # It has an entry for each SASL listener.
             self.dispatcher.check = sasl.check
+
+        def health(request: Request) -> Health | None:
+            is_open = request.listener not in sasl.max_bytes
+            return node.health() if is_open or sasl.is_authenticated(request.connection) else None
+
+        self.dispatcher.health = health
         self.connections = SocketServer(env, config, self.dispatcher.run)
         self.connections.serving = False
         self.connections.login_max_bytes = sasl.max_bytes
@@ -320,6 +352,7 @@ class Broker:
             self._node._failed,
         )
         self.lifecycle.want_fence = self._full
+        self.lifecycle.changed = lambda: self._node.changed()
         self.lifecycle.start()
         while self._unconfirmed:
             self._confirm(self._unconfirmed.pop())

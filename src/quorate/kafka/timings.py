@@ -44,6 +44,8 @@ SUSPICION_TIME: Final = 1 * SECOND  # Brief, because the voter may be alive.
 LIFECYCLE_BACKOFF_MIN: Final = 50 * MILLISECOND  # Below RECONNECT_GRACE, so that the first retry is in time.
 LIFECYCLE_BACKOFF_MAX: Final = 1 * SECOND  # Below broker.heartbeat.interval.ms (2 s).
 """The bounds of the exponential backoff after a broker's failed registration or heartbeat."""
+HEARTBEAT_DELAY_MAX: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
+"""A broker is not ready while the response to a heartbeat is overdue by this time."""
 SHUTDOWN_TIME: Final = 5 * SECOND  # Below the 10 s after which Docker kills a stopping container.
 """The time for which a stopping broker waits until other brokers have taken over its leaderships.
 

@@ -53,7 +53,7 @@ def test_java_client_reads_from_a_restarted_member_until_the_quorum_returns(ense
     first.wait_serving()
     command = [sys.executable, "-m", "quorate", "status", first.address]
     status = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (status.returncode, "read-only (no quorum)" in status.stdout) == (1, True), status
+    assert (status.returncode, "read-only (not serving)" in status.stdout) == (1, True), status
     with command_line(first.address, tmp_path / "cli.log", arguments=["-r"]) as cli:
         cli.wait_for("state:ConnectedReadOnly")
         cli.type("get /before/0", "set /before/0 new")

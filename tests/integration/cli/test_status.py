@@ -30,7 +30,7 @@ Node count: 9
 """
 MNTR = "zk_version\t3.8.0\nzk_server_state\tfollower\nzk_watch_count\t5\nzk_global_sessions\t3\nzk_local_sessions\t1\n"
 REFUSED = "mntr is not executed because it is not in the whitelist.\n"
-PLAIN = {"json": False, "ignore_masters": False, "cacert": "", "cert": "", "cert_key": ""}
+PLAIN = {"json": False, "members_only": False, "cacert": "", "cert": "", "cert_key": ""}
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
@@ -46,7 +46,7 @@ def server(respond: Callable[[bytes], bytes | None]) -> Iterator[str]:
                 connection, _ = listener.accept()
             except OSError:
                 return
-            reply = respond(connection.recv(4))
+            reply = respond(connection.recv(4096)[:4])
             if reply is None:
                 kept.enter_context(connection)
                 continue
@@ -109,6 +109,7 @@ def test_unavailable_members(capsys: pytest.CaptureFixture[str]) -> None:
     assert "unreachable (the connection was closed without a response)" in lines[2]
     assert "unreachable (the response is too long)" in lines[3]
     assert "unreachable (Connection refused)" in lines[4]
+    assert [line.partition(": ")[0] for line in lines[5:]] == [electing, closing, flooding, dead]
 
 
 def test_silent_member_times_out(capsys: pytest.CaptureFixture[str]) -> None:

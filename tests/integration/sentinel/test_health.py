@@ -64,7 +64,7 @@ def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Pat
         found = json.loads(done.stdout)
         assert (done.returncode, found["serving"], found["details"]["failover"]) == (1, True, "impossible")
         assert found["problem"].startswith("mymaster: no failover is possible: ")
-        done = status(sentinel, "--ignore-masters")
+        done = status(sentinel, "--members-only")
         assert done.returncode == 0
         assert "\nmymaster: no failover is possible: " in done.stdout
 

@@ -1,4 +1,4 @@
-"""``quorate status``: prints one line per member of any service, from the member's own status response.
+"""``quorate status``: prints one line per member of any service, and the problems that ``cluster.verdict`` finds.
 
 Without addresses, it shows the members of the running ``quorate up``. It also works with Apache ZooKeeper; a
 server that allows only ``srvr`` (the default) fills fewer columns.
@@ -18,6 +18,7 @@ from quorate.cluster import discovery
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
+from quorate.cluster.verdict import SERVING, UNREACHABLE, Verdict, verdict_of
 from quorate.common.address import join_host_port
 from quorate.common.text_table import printable, table
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -52,19 +53,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         type=float,
         default=0.0,
-        help="retry for up to this long, until all members are serving and a failover is possible",
+        help="retry for up to this long, until there is no problem",
     )
     parser.add_argument(
-        "--ignore-masters",
+        "--members-only",
         action="store_true",
-        help="succeed even if a sentinel reports a Redis server as down, or a failover as impossible",
+        help="succeed despite problems of partitions or Redis servers, as a container's health check should",
     )
     output.add_argument(parser)
     tls.add_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Return 0 if all members are serving, or 1 if one is not, is failing, or reports a problem of a Redis master."""
+    """Return 0 if the verdict on each service is green, and otherwise 1."""
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
@@ -82,33 +83,39 @@ def run(arguments: argparse.Namespace) -> int:
             time.sleep(_PAUSE / SECOND)
             continue
         _probe_all(members, arguments.timeout, context)
-        # A cluster that was started with one Redis server is not meant to fail over.
-        standalone = not explicit_members and sum(member.service.name == "redis" for member in members) < 2
-        lenient = arguments.ignore_masters or standalone
-        pending = [member for member in members if not member.role or (member.problems and not lenient)]
-        if not pending or time.monotonic() >= until:
+        verdicts = _verdicts(members, arguments.members_only, discovered=not explicit_members)
+        red = [verdict for verdict in verdicts.values() if not verdict.green]
+        if not red or time.monotonic() >= until:
             break
         if not notified and sys.stderr.isatty():
             notified = True
-            missing = ", ".join(member.shown for member in pending)
-            sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {missing}\n")
+            pending = dict.fromkeys(name for verdict in red for names in verdict.problems.values() for name in names)
+            sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {', '.join(pending)}\n")
         time.sleep(_PAUSE / SECOND)
     if arguments.json:
         for member in members:
-            output.print_json(member.fields())
+            output.print_json(member.fields(verdicts[member.service.name]))
     else:
-        _print_tables(members)
-    return 1 if pending or any(member.failing for member in members) else 0
+        sys.stdout.write("\n".join(_table(members, SERVICES[name], verdict) for name, verdict in verdicts.items()))
+    return 1 if red else 0
 
 
-def _print_tables(members: "list[_Member]") -> None:
-    tables = []
-    for service in SERVICES.values():
-        if own := [member for member in members if member.service.name == service.name]:
-            rows = [(member.shown, *member.row()) for member in own]
-            problems = dict.fromkeys(f"{printable(problem)}\n" for member in own for problem in member.problems)
-            tables.append(table([("member", "role", *service.columns), *rows]) + "".join(problems))
-    sys.stdout.write("\n".join(tables))
+def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool) -> dict[str, Verdict]:
+    """Return the verdict on each service that has members."""
+    # A cluster that was started with one Redis server is not meant to fail over.
+    no_failover = discovered and sum(member.service.name == "redis" for member in members) < 2
+    verdicts = {}
+    for name in SERVICES:
+        own = [member for member in members if member.service.name == name]
+        if evidence := {member.shown: member.service.evidence(member.responses[name]) for member in own}:
+            verdicts[name] = verdict_of(evidence, members_only=members_only or (no_failover and name == "sentinel"))
+    return verdicts
+
+
+def _table(members: "list[_Member]", service: Service, verdict: Verdict) -> str:
+    rows = [(member.shown, *member.row(verdict)) for member in members if member.service.name == service.name]
+    problems = "".join(f"{printable(problem)}\n" for problem in verdict.problems)
+    return table([("member", "role", *service.columns), *rows]) + problems
 
 
 def _parse_members(addresses: list[str]) -> "list[_Member]":
@@ -177,33 +184,23 @@ class _Member:
     def role(self) -> str:
         return self.found[0] if self.found else ""
 
-    @property
-    def failing(self) -> str:
-        return self.service.failing(self.responses[self.service.name])
-
-    @property
-    def problems(self) -> Sequence[str]:
-        """The problems of the servers that the member monitors."""
-        return self.service.monitored_problems(self.responses[self.service.name]) if self.role else ()
-
-    def fields(self) -> dict[str, object]:
+    def fields(self, verdict: Verdict) -> dict[str, object]:
         """Return the JSON form. ``details`` has the table's other columns."""
+        problems = [problem for problem, names in verdict.problems.items() if self.shown in names]
         return {
             "address": self.shown,
             "service": self.service.name if self.found or len(self.kinds) == 1 else None,
-            "serving": bool(self.role),
+            "serving": verdict.states[self.shown] == SERVING,
             "role": self.role or None,
-            "problem": ("; ".join(filter(None, (self.failing, *self.problems))) or None)
-            if self.role
-            else self.row()[0],
+            "problem": ("; ".join(problems) or None) if self.found else self.row(verdict)[0],
             "details": _details(self.service.columns, self.found[1:]) if self.role else {},
         }
 
-    def row(self) -> tuple[str, ...]:
+    def row(self, verdict: Verdict) -> tuple[str, ...]:
         if self.role:
-            return (f"{self.role} ({self.failing})", *self.found[1:]) if self.failing else self.found
-        what = "not serving" if self.found else f"unreachable ({self.reason})"
-        return (what, *["-"] * len(self.service.columns))
+            return verdict.label(self.shown, self.role), *self.found[1:]
+        state = verdict.states[self.shown]
+        return f"{state} ({self.reason})" if state == UNREACHABLE else state, *["-"] * len(self.service.columns)
 
 
 def _details(columns: Sequence[str], cells: Sequence[str]) -> dict[str, object]:

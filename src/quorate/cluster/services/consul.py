@@ -4,7 +4,6 @@ import base64
 import hashlib
 import json
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any
 
 from quorate.cluster.services.table import (
@@ -19,9 +18,9 @@ from quorate.cluster.services.table import (
     Progress,
     Service,
     StatusProbe,
-    number_after,
     until_closed,
 )
+from quorate.common.health import Health
 
 _FILE = "consul.json"
 STATUS_PATH = "/quorate/v1/server"
@@ -101,7 +100,8 @@ def _report(responses: Sequence[bytes]) -> Any:
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
         found = _report(responses)
-        return str(found["role"]), str(found["node"]), str(found["applied"]), str(found["build"])
+        role = "" if Health.of(found["health"]).problem else str(found["role"])
+        return role, str(found["node"]), str(found["applied"]), str(found["build"])
     except (ValueError, KeyError, TypeError):
         return None
 
@@ -125,7 +125,7 @@ SERVICE = Service(
     columns=("node", "applied", "build"),
     probes=(StatusProbe(f"GET {STATUS_PATH} HTTP/1.0\r\n\r\n".encode(), until_closed, 8500),),
     status=_status,
-    internal_errors=partial(number_after, b'"internal_errors"'),
+    health=lambda responses: Health.of(_report(responses)["health"]),
     managed=r"server|bootstrap(_expect)?|node_(name|id)|data_dir|(bind|client|advertise)_addr|(start|retry)_join"
     r"|ports(\.(https?|serf_lan|server))?|addresses(\.https?)?|zookeeper(\.ensemble)?|eureka(\.listen)?",
     credentials=lambda layout: layout.credentials("consul", token=layout.security("consul").password),

@@ -3,6 +3,7 @@
 import struct
 from collections.abc import Mapping, Sequence
 from struct import Struct
+from typing import NamedTuple
 
 from quorate.cluster.services.table import (
     ADMIN,
@@ -20,14 +21,18 @@ from quorate.cluster.services.table import (
     jaas_module,
     properties_file,
 )
+from quorate.common.health import CLUSTER, KAFKA_REQUEST, Health
 
 _FILE = "server.properties"
-_METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255, 255))
-"""An encoded Metadata v1 request for all topics. Importing the protocol modules would slow the command down."""
+_METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 2, 0, 0, 0, 1, 255, 255, 255, 255, 255, 255))
+"""An encoded Metadata v2 request for all topics. Importing the protocol modules would slow the command down."""
 _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0\0\0\0\0\0"
 """An encoded DescribeQuorum v0 request."""
-_VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
-"""An encoded ApiVersions v3 request. Quorate's brokers report their build and errors to this client software."""
+_PROBE = len(KAFKA_REQUEST).to_bytes(4) + KAFKA_REQUEST + _METADATA + _QUORUM
+"""The probe. A broker forwards its last request, so a response shows that it reaches the active controller."""
+_DESCRIBE_QUORUM = 55
+_NO_CONTROLLER = (7, 41)
+"""The error codes REQUEST_TIMED_OUT and NOT_CONTROLLER."""
 _HANDSHAKE = b"\0\0\0\x11\0\x11\0\1\0\0\0\1\xff\xff\0\5PLAIN"
 """An encoded SaslHandshake v1 request."""
 _AUTHENTICATE = b"\0\x24\0\0\0\0\0\1\xff\xff"
@@ -110,17 +115,29 @@ def _login(password: str) -> bytes:
 
 
 def _skip_login(response: bytes) -> bytes:
-    for _ in (_HANDSHAKE, _AUTHENTICATE):
-        response = response[_I32.size + _I32.unpack_from(response)[0] :] if _is_complete(response) else b""
-    return response
+    frames = _frames(response)
+    return b"".join(frames[2:])
 
 
 def _page(ports: Mapping[str, int]) -> str:
     return f"http://{HOST}:{ports['metrics']}/metrics"
 
 
+def _frames(response: bytes) -> list[bytes]:
+    """Return the complete responses, each with its length."""
+    frames: list[bytes] = []
+    at = 0
+    while (end := at + _I32.size + int.from_bytes(response[at : at + _I32.size])) <= len(response) and len(frames) < 5:
+        frames.append(response[at:end])
+        at = end
+    return frames
+
+
 def _is_complete(response: bytes) -> bool:
-    return len(response) >= _I32.size and len(response) >= _I32.size + _I32.unpack_from(response)[0]
+    """Return whether all responses are there. A node that has a problem may never send the later ones."""
+    frames = _frames(response)
+    health = Health.find(frames[0]) if frames else None
+    return len(frames) > 2 or (health is not None and bool(health.problem))
 
 
 class _Reader:
@@ -143,43 +160,93 @@ class _Reader:
     def skip(self, count: int) -> None:
         self._at += count
 
+    def count(self) -> int:
+        """Read the length of an array. Raises struct.error if it cannot be right."""
+        count = self.number(_I32)
+        if not 0 <= count <= len(self._data):
+            raise struct.error
+        return count
 
-def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    response = responses[0]
-    if not _is_complete(response):
+    def ids(self) -> set[int]:
+        return {self.number(_I32) for _ in range(self.count())}
+
+
+class _Metadata(NamedTuple):
+    """The summary of a Metadata response. ``behind`` counts the partitions with a running replica out of sync."""
+
+    cluster: str
+    controller: int
+    brokers: dict[int, Address]
+    topics: int
+    partitions: int
+    leaderless: int
+    behind: int
+
+
+def _metadata(frames: Sequence[bytes]) -> _Metadata | None:
+    if len(frames) < 2:
         return None
-    read = _Reader(response, 2 * _I32.size)
-    partitions = leaderless = 0
+    read = _Reader(frames[1], 2 * _I32.size)
+    brokers: dict[int, Address] = {}
+    partitions = leaderless = behind = 0
     try:
-        brokers = read.number(_I32)
-        for _ in range(brokers):
-            read.skip(4)
+        for _ in range(read.count()):
+            broker = read.number(_I32)
+            brokers[broker] = read.string(), read.number(_I32)
             read.string()
-            read.skip(4)
-            read.string()
-        controller = read.number(_I32)
-        topics = read.number(_I32)
+        cluster, controller, topics = read.string(), read.number(_I32), read.count()
         for _ in range(topics):
             read.skip(2)
             read.string()
             read.skip(1)
-            count = read.number(_I32)
-            partitions += count
-            for _ in range(count):
+            for _ in range(read.count()):
                 read.skip(6)
+                partitions += 1
                 leaderless += read.number(_I32) < 0
-                for _ in range(2):
-                    read.skip(4 * read.number(_I32))
+                replicas, isr = read.ids(), read.ids()
+                behind += not brokers.keys().isdisjoint(replicas - isr)
     except struct.error:
         return None
-    role = "broker" if brokers else ""
-    build = build_after(b"quorate_build_", responses[1])
-    return role, str(controller), str(brokers), str(topics), str(partitions), str(leaderless), build
+    return _Metadata(cluster, controller, brokers, topics, partitions, leaderless, behind)
 
 
-def _internal_errors(responses: Sequence[bytes]) -> int:
-    """Read the count, which is the maximum version of a feature. It follows the name and the minimum version, 0."""
-    return int.from_bytes(responses[-1].partition(b"quorate_internal_errors\0\0")[2][:2])
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    frames = _frames(responses[0])
+    health, found = Health.find(frames[0]) if frames else None, _metadata(frames)
+    build = build_after(b"quorate_build_", frames[0]) if frames else "-"
+    if health is not None and (health.problem or len(frames) == 1):
+        # A controller listener closes the connection at the Metadata request.
+        return "" if health.problem else "controller", *["-"] * 5, build
+    if found is None:
+        return None
+    numbers = found.controller, len(found.brokers), found.topics, found.partitions, found.leaderless
+    return "broker" if found.brokers else "", *map(str, numbers), build
+
+
+def _reaches_controller(frames: Sequence[bytes]) -> bool:
+    """Return whether a controller has responded to DescribeQuorum, or the broker lacks it, as in ZooKeeper mode."""
+    if len(frames) > 2:
+        return int.from_bytes(frames[2][9:11]) not in _NO_CONTROLLER
+    # ApiVersions v3 has the number of APIs, plus one, in byte 10. Seven bytes follow for each, the key first.
+    return _DESCRIBE_QUORUM not in frames[0][12 : 4 + 7 * int.from_bytes(frames[0][10:11]) : 7]
+
+
+def _health(responses: Sequence[bytes]) -> Health:
+    """Return the node's evidence, or what the responses of one of Apache's brokers show."""
+    frames = _frames(responses[0])
+    health, found = Health.find(frames[0]), _metadata(frames)
+    if found is None or (health is not None and health.problem):
+        return health or Health()
+    if not _reaches_controller(frames):
+        return Health("it reaches no active controller. Start the controllers, and check the network")
+    if health is not None:
+        return health
+    counts = (
+        (found.leaderless, "without a leader", "Start the brokers of their replicas"),
+        (found.behind, "with a running replica out of sync", "Wait until it has caught up. Stop no broker meanwhile"),
+    )
+    problems = [f"partitions {what}: {count}. {remedy}" for count, what, remedy in counts if count]
+    return Health("", problems, {CLUSTER: found.cluster, "brokers": ", ".join(map(str, sorted(found.brokers)))})
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
@@ -187,11 +254,11 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 
-    brokers = decode_response(Api.METADATA, 1, responses[0][4:])[1]["brokers"]
-    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, responses[2][4:])[1]["topics"][0]["partitions"][0]
-    if quorum["error_code"]:
+    frames = _frames(responses[0])
+    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, frames[2][4:])[1]["topics"][0]["partitions"][0]
+    if quorum["error_code"] or (found := _metadata(frames)) is None:
         return Progress()
-    own = [broker["node_id"] for broker in brokers if (broker["host"], broker["port"]) == address]
+    own = [broker for broker, advertised in found.brokers.items() if advertised == address]
     replicas = [one for one in (*quorum["current_voters"], *quorum["observers"]) if one["replica_id"] in own]
     reached = replicas[0]["log_end_offset"] if replicas else -1
     return Progress([quorum["leader_epoch"]], {"": reached} if reached >= 0 else {}, {"": quorum["high_watermark"]})
@@ -206,12 +273,12 @@ SERVICE = Service(
     endpoints={"kafka": "client"},
     page=_page,
     columns=("controller", "brokers", "topics", "partitions", "without leader", "build"),
-    probes=(StatusProbe(_METADATA, _is_complete, 9092), StatusProbe(_VERSIONS, _is_complete, 9092)),
+    probes=(StatusProbe(_PROBE, _is_complete, 9092),),
     status=_status,
-    internal_errors=_internal_errors,
+    health=_health,
     credentials=_credentials,
     login=ProbeLogin(_login, _skip_login),
     managed=r"process\.roles|(node|broker)\.id|(advertised\.)?listeners|log\.dirs?|metadata\.log\.dir"
     r"|controller\.(listener\.names|quorum\.(voters|bootstrap\.servers))|quorate\.metrics\.address",
-    measure=LagMeasure("metadata records", _progress, (StatusProbe(_QUORUM, _is_complete, 9092),)),
+    measure=LagMeasure("metadata records", _progress),
 )

@@ -3,7 +3,6 @@
 import json
 import os
 from collections.abc import Mapping, Sequence
-from functools import partial
 from struct import Struct
 
 from quorate.cluster.services.table import (
@@ -18,9 +17,9 @@ from quorate.cluster.services.table import (
     Progress,
     Service,
     StatusProbe,
-    number_after,
     until_closed,
 )
+from quorate.common.health import Health
 
 _FILE = "node.toml"
 _PATH = "/quorate/v1/status"
@@ -100,7 +99,7 @@ def _status_text(responses: Sequence[bytes]) -> bytes:
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
         found = json.loads(_status_text(responses))
-        role = "" if not found["leader"] else "leader" if found["leading"] else "follower"
+        role = "" if Health.of(found["health"]).problem else "leader" if found["leading"] else "follower"
         return role, str(found["applied"]), str(found.get("build", "-"))
     except (ValueError, KeyError, TypeError):
         return None
@@ -127,7 +126,7 @@ SERVICE = Service(
         StatusProbe(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_closed, 8500),
     ),
     status=_status,
-    internal_errors=partial(number_after, b'"internal_errors"'),
+    health=lambda responses: Health.of(json.loads(_status_text(responses))["health"]),
     managed=r"node\.(id|data_dir)|cluster(_key)?|(members|listen)(\..*)?",
     credentials=lambda layout: layout.credentials("kv"),
     measure=LagMeasure("entries", _progress),

@@ -7,7 +7,6 @@ failover survives a restart of the cluster.
 import os
 import re
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.cluster.services.table import (
@@ -23,8 +22,8 @@ from quorate.cluster.services.table import (
     Service,
     StatusProbe,
     directives_file,
-    number_after,
 )
+from quorate.common.health import Health
 
 if TYPE_CHECKING:
     from quorate.sentinel.protocol.master_health import MasterHealth
@@ -203,11 +202,20 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     )
 
 
-def _problems(responses: Sequence[bytes]) -> list[str]:
+def _evidence(responses: Sequence[bytes]) -> Health:
+    text = responses[0].decode("utf-8", "replace")
+    watched = _MASTER_INFO_LINE.findall(text)
     if health := _health(responses[0]):
-        return [f"{one.name}: {problem}" for one in health for problem in one.problems()]
-    watched = _MASTER_INFO_LINE.findall(responses[0].decode("utf-8", "replace"))
-    return [f"{name}: the status is {state}" for name, state, *_ in watched if state != "ok"]
+        problems = [f"{one.name}: {problem}" for one in health for problem in one.problems()]
+    else:
+        problems = [
+            f"{name}: the status is {state}. Start the master, or a replica and most of the sentinels"
+            for name, state, *_ in watched
+            if state != "ok"
+        ]
+    view = {f"master of {name}": address for name, _, address, *_ in watched}
+    errors = re.search(r"\nquorate_internal_errors:(\d{1,9})", text)
+    return Health("", problems, view, int(errors[1]) if errors else 0)
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -235,8 +243,7 @@ SERVICE = Service(
     # One probe has both requests, so that a sentinel is never shown without its health.
     probes=(StatusProbe(b"INFO sentinel\r\nSENTINEL HEALTH\r\n", _has_both_replies, 26379),),
     status=_status,
-    monitored_problems=_problems,
-    internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
+    health=_evidence,
     credentials=credentials,
     login=LOGIN,
     managed=r"port|bind|dir|daemonize|logfile|include|sentinel|monitor|state-config-file|myid|announce-port",

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.builds import BUILDS
+from quorate.common.health import Health
 from quorate.common.properties import escape
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ HOST = "127.0.0.1"
 ANY_HOST = "0.0.0.0"
 HEADER = "# Written by `quorate up` at every start; changes made here are lost."
 _EMPTY = '""'
+_NO_ROLE = "it has no leader, or is catching up. Start the other members, and check the network between them"
 Address = tuple[str, int]
 ADMIN = "admin"
 """The user that every service with authentication has."""
@@ -193,12 +195,8 @@ class Service(NamedTuple):
     """The reason why tests cannot advance this service's clock, or empty if they can."""
     pause: float = 0.0
     """The delay in seconds before a member that died is restarted."""
-    internal_errors: Callable[[Sequence[bytes]], int] = lambda responses: 0
-    """Extracts the member's ``common.internal_errors.repeated()`` from the responses to ``probes``."""
-    lacks_quorum: Callable[[Sequence[bytes]], bool] = lambda responses: False
-    """Tells from the responses to ``probes`` whether a member that has a role serves without a quorum."""
-    monitored_problems: Callable[[Sequence[bytes]], Sequence[str]] = lambda responses: ()
-    """Describes, from the responses to ``probes``, what is wrong with the servers that a serving member monitors."""
+    health: Callable[[Sequence[bytes]], Health] = lambda responses: Health()
+    """Extracts the member's evidence from responses to ``probes`` that ``status`` has accepted."""
     managed: str = ""
     """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
     credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}
@@ -217,12 +215,13 @@ class Service(NamedTuple):
         endpoint = endpoint or next(iter(self.endpoints))
         return ports.get(endpoint) or ports[self.endpoints[endpoint]]
 
-    def failing(self, responses: Sequence[bytes]) -> str:
-        """Return the suffix for the role of a member with repeated internal errors or without a quorum, or ""."""
-        if self.lacks_quorum(responses):
-            return "no quorum"
-        errors = self.internal_errors(responses)
-        return f"failing: {errors} recent internal errors" if errors else ""
+    def evidence(self, responses: Sequence[bytes]) -> Health | None:
+        """Return what the responses to ``probes`` give to ``verdict.verdict_of``."""
+        status = self.status(responses)
+        if status is None:
+            return None
+        health = self.health(responses)
+        return health if status[0] or health.problem else health._replace(problem=_NO_ROLE)
 
 
 def properties_file(settings: Mapping[str, object]) -> str:
@@ -239,12 +238,6 @@ def jaas_module(module: str, options: Mapping[str, str]) -> str:
 def directives_file(directives: Mapping[str, object]) -> str:
     """Return the text of a file in Redis's format. The values must already be quoted where necessary."""
     return "".join([f"{HEADER}\n", *(f"{key} {str(value) or _EMPTY}\n" for key, value in directives.items())])
-
-
-def number_after(marker: bytes, responses: Sequence[bytes]) -> int:
-    """Return the decimal number that follows ``marker`` in the responses, or 0."""
-    found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(responses))
-    return int(found[1]) if found else 0
 
 
 def build_after(marker: bytes, response: bytes) -> str:

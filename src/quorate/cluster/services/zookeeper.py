@@ -3,7 +3,6 @@
 import os
 import re
 from collections.abc import Mapping, Sequence
-from functools import partial
 
 from quorate.cluster.services.table import (
     ADMIN,
@@ -18,11 +17,11 @@ from quorate.cluster.services.table import (
     StatusProbe,
     build_after,
     jaas_module,
-    number_after,
     properties_file,
     until_closed,
 )
 from quorate.common import properties
+from quorate.common.health import MODE, ZOOKEEPER_ARGUMENT, Health
 
 _FILE = "zoo.cfg"
 _MEMBERSHIP = re.compile(r"server\..*|(secureC|c)lientPort(Address)?|dynamicConfigFile|unlistedServer|reconfigEnabled")
@@ -125,6 +124,16 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     )
 
 
+def _health(responses: Sequence[bytes]) -> Health:
+    """Return the member's evidence. Of Apache's servers, only the mode is known."""
+    mode = fields(responses[1].decode(errors="replace")).get("Mode")
+    health = Health.find(responses[1]) or Health()
+    if mode == "read-only":
+        return health._replace(problem="it has no quorum. Start the other members, and check the network between them")
+    view = {MODE: "standalone" if mode == "standalone" else "ensemble", **health.view}
+    return health._replace(view=view, leads=mode in ("leader", "standalone"))
+
+
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     era, counter = divmod(int(fields(responses[1].decode(errors="replace"))["Zxid"], 16), 1 << 32)
     return Progress([era], {"": counter}, era=era)
@@ -139,10 +148,9 @@ SERVICE = Service(
     endpoints={"zookeeper": "client"},
     page=_page,
     columns=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)", "build"),
-    probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
+    probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr" + ZOOKEEPER_ARGUMENT, until_closed, 2181)),
     status=_status,
-    internal_errors=partial(number_after, b"\nInternal errors:"),
-    lacks_quorum=lambda responses: any(b"\nMode: read-only\n" in response for response in responses),
+    health=_health,
     credentials=_credentials,
     managed=r"data(Log)?Dir|clientPort(Address)?|admin\.server(Address|Port)|server\..*|dynamicConfigFile",
     measure=LagMeasure("transactions", _progress),

@@ -86,6 +86,8 @@ class Learner:
         self._withholding = False
         """True while acknowledgements of proposals wait for UPTODATE, which may activate a configuration."""
         self._deadline = now + self._settings.connect_limit
+        self.heard = now
+        """The time of the leader's last packet."""
 
     # ---- the link
 
@@ -105,6 +107,7 @@ class Learner:
     def receive(self, now: int, link: int, packet: Packet) -> None:
         if link != self.link or self.failed:
             return
+        self.heard = now
         self._deadline = now + (
             self._settings.sync_limit if self.phase == LearnerPhase.SERVING else self._settings.init_limit
         )

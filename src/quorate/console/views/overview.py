@@ -5,7 +5,8 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from quorate.console.members import SERVING, MemberRow, MemberTable, probe_members
+from quorate.cluster.verdict import NOT_SERVING, SERVING
+from quorate.console.members import MemberRow, MemberTable, probe_members
 from quorate.console.query import Query
 from quorate.console.sources import Sources
 from quorate.console.views import Context, Summary, counted
@@ -40,6 +41,7 @@ async def overview(sources: Sources, query: Query) -> Context:
         "children": children,
         "serving": sum(row.state == SERVING for row in rows),
         "total": len(rows),
+        "problems": sum(len(table.problems) for table in tables),
         "throughput": sources.plots.points("throughput") if sources.kafka else None,
         "lag": sources.plots.points("lag"),
         "on_node": sources.on_node,
@@ -60,7 +62,7 @@ def _unprobed(sources: Sources, children: Context) -> list[MemberTable]:
     tables: dict[str, MemberTable] = {}
     for address, child in children.items():
         if (name := child["name"].partition("/")[0]) not in sources.members:
-            row = MemberRow(address, SERVING if child["serves"] else "not serving", child["role"])
+            row = MemberRow(address, SERVING if child["serves"] else NOT_SERVING, child["role"])
             tables.setdefault(name, MemberTable(name, (), [])).members.append(row)
     return list(tables.values())
 

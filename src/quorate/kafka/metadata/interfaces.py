@@ -7,6 +7,7 @@ node.
 from collections.abc import Callable
 from typing import Protocol
 
+from quorate.common.health import Health
 from quorate.kafka.metadata.image import MetadataImage, MetadataListener
 from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.protocol.apis import Api
@@ -51,6 +52,13 @@ class MetadataSource(Protocol):
     @property
     def leader(self) -> int:
         """The id of the active controller as far as this node knows, or -1."""
+
+    @property
+    def problem(self) -> str | None:
+        """The reason why the image may be outdated, with the remedy, or None."""
+
+    def health(self) -> Health:
+        """Return the part of the node's evidence that concerns the controllers."""
 
     def suspects(self, broker: int) -> bool:
         """Return whether the broker may have just died, which will soon be known for certain.

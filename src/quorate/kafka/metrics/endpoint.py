@@ -10,7 +10,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, gauge, lines, process_families
+from quorate.common.metrics import CONTENT_TYPE, Family, gauge, lines, process_families, ready_gauge
 from quorate.kafka.metrics import broker, controller
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed, not_found
 
@@ -80,6 +80,7 @@ class MetricsEndpoint:
         if node.broker is not None:
             yield from broker.families(node.broker, self._idle)
         yield from controller.families(node, self._elections)
+        yield ready_gauge(not node.problem)
         yield internal_errors.metric()
         process = self._usage()
         yield from process_families(process)

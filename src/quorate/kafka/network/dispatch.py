@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, Final
 
 from quorate import builds
-from quorate.common import internal_errors
+from quorate.common.health import KAFKA_REQUEST, Health
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
@@ -55,14 +55,6 @@ def _drop_repeated_partitions(message: Message) -> None:
             seen_partitions.update(topic["partition_indexes"])
 
 
-def _health(request: Request) -> list[Message]:
-    """Report the build and internal errors as features, only to ``quorate status``. No field of the protocol fits."""
-    if request.connection.client_software[0] != "quorate-status":
-        return []
-    levels = {f"quorate_build_{builds.running()}": 1, internal_errors.METRIC: internal_errors.repeated()}
-    return [{"name": name, "min_version": 0, "max_version": level} for name, level in levels.items() if level]
-
-
 class Dispatcher:
     """The table of API handlers.
 
@@ -81,6 +73,8 @@ class Dispatcher:
         """A hook that raises RemoteProtocolError for a request that the client may not send yet."""
         self.guard: Callable[[Request, Handler], None] | None = None
         """A hook that runs the handler if the client is authorized."""
+        self.health: Callable[[Request], Health | None] = lambda request: None
+        """Returns the evidence for ``quorate status``, or None if the client may not see it."""
         self._handlers: dict[Api, tuple[Handler, int, int]] = {}
         """The handler of each API, with its oldest and newest supported version."""
         self.add({Api.API_VERSIONS: self._api_versions})
@@ -150,7 +144,7 @@ class Dispatcher:
                     # A min_version of 0 breaks clients that only know version 3.
                     if oldest > 0 or version >= 4
                 ]
-                + _health(request),
+                + self._health_features(request),
                 "finalized_features_epoch": image.features_epoch,
                 "finalized_features": [
                     {"name": name, "min_version_level": level, "max_version_level": level}
@@ -158,6 +152,12 @@ class Dispatcher:
                 ],
             }
         )
+
+    def _health_features(self, request: Request) -> list[Message]:
+        """Report the build and the health as features, only to ``quorate status``. No field of the protocol fits."""
+        health = self.health(request) if request.frame == KAFKA_REQUEST else None
+        names = () if health is None else (f"quorate_build_{builds.running()}", health.marked())
+        return [{"name": name, "min_version": 0, "max_version": 1} for name in names]
 
     def _check_identity(self, cluster_id: str | None, node_id: int) -> ErrorCode:
         """Check that the client is connected to the cluster and node that it expects."""

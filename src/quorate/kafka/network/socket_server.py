@@ -17,6 +17,7 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Connection, Environment, Timer
+from quorate.common.health import KAFKA_REQUEST
 from quorate.common.internal_errors import Watchdog
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
@@ -243,9 +244,6 @@ class ClientConnection:
 
     def _process_requests(self) -> None:
         """Run the queued requests until one of them has to wait."""
-        if not self._server.serving:
-            self._set_reading(False)
-            return
         frames, in_flight = self._frames.complete, self._in_flight
         self._busy = True
         try:
@@ -256,6 +254,8 @@ class ClientConnection:
                 and not (self._write_paused or self._muted_until or self._deferred)
             ):
                 frame = frames[0]
+                if not self._server.serving and frame != KAFKA_REQUEST:
+                    break
                 is_produce = frame.startswith(_PRODUCE)
                 if in_flight and not (is_produce and self._producing and len(in_flight) < IN_FLIGHT_MAX):
                     if in_flight[0].kind == FETCH_FOLLOWER:
@@ -382,7 +382,7 @@ class SocketServer:
         self.run = run
         self.arrivals = TimeSlicer(env)
         self.serving = True
-        """Whether requests are run. A broker that has just started holds them until it can serve them."""
+        """Whether requests are run. Until a broker can serve, it holds all but that of ``quorate status``."""
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
         self._security = config.security

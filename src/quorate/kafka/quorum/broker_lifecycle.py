@@ -20,7 +20,7 @@ from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.position import MetadataPosition, unpack_positions
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.timings import LIFECYCLE_BACKOFF_MAX, LIFECYCLE_BACKOFF_MIN
+from quorate.kafka.timings import HEARTBEAT_DELAY_MAX, LIFECYCLE_BACKOFF_MAX, LIFECYCLE_BACKOFF_MIN
 
 log = getLogger(__name__)
 
@@ -88,6 +88,12 @@ class BrokerLifecycleManager:
         """The broker epoch, -1 until registered. It goes into Fetch, AlterPartition and ``.kafka_cleanshutdown``."""
         self.want_fence = False
         """Whether the broker asks to stay fenced. A change takes effect with the next heartbeat."""
+        self.changed: Callable[[], None] = lambda: None
+        """Called when ``problem`` may have changed."""
+        self._confirmed_until = 0
+        """The time until which the controller's last response shows that this broker belongs to the cluster."""
+        self._error = ErrorCode.NONE
+        """The error of the last request."""
         self._env = env
         self._metadata = metadata
         self._registration = registration
@@ -122,6 +128,21 @@ class BrokerLifecycleManager:
         self._metadata.controllers.moved = self._send_next
         self._send_next()
 
+    @property
+    def problem(self) -> str:
+        """The reason why a quorum does not confirm this broker, with the remedy, or an empty string."""
+        if self._error == ErrorCode.STALE_BROKER_EPOCH:
+            return "it was unregistered, or another process has its node.id. Restart it, with a node.id of its own"
+        if self._error == ErrorCode.DUPLICATE_BROKER_REGISTRATION:
+            return "another process has registered its node.id. Stop that one, and wait until its session has expired"
+        if self._env.now() >= self._confirmed_until:
+            return "it reaches no active controller. Start the controllers, and check the network"
+        if self.want_fence:
+            return "it is fenced, because a disk is full. Free some space, or delete topics"
+        if self._done is not None:
+            return "it is shutting down. Start it again"
+        return "" if self._serving else "it is fenced. Wait until it has caught up, or check the network"
+
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Take the broker's state from the metadata log and not from responses, as its partitions do."""
         own = image.brokers.get(self._registration.broker)
@@ -133,6 +154,7 @@ class BrokerLifecycleManager:
         elif not self._serving:
             self._serving = True
             self._unfenced()
+        self.changed()
         if self._done is not None and delta.topics:
             # The broker may have no leaderships left.
             self._send_next()
@@ -225,13 +247,17 @@ class BrokerLifecycleManager:
             self._send(Api.BROKER_HEARTBEAT, self._heartbeat())
 
     def _send(self, api: Api, message: Message) -> None:
+        sent_at = self._env.now()
+
         def on_response(response: Message | KafkaError) -> None:
             if self._state is _RequestState.STOPPED:
                 return
             outdated = self._state is _RequestState.OUTDATED
             self._state = _RequestState.IDLE
             code = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
+            self._error = code
             if code == ErrorCode.NONE and not isinstance(response, KafkaError):
+                self._confirmed_until = sent_at + self._interval + HEARTBEAT_DELAY_MAX
                 self._backoff = LIFECYCLE_BACKOFF_MIN
                 if api == Api.BROKER_REGISTRATION:
                     self._registered(response)
@@ -245,6 +271,7 @@ class BrokerLifecycleManager:
                 self._send_next()
             else:
                 self._on_error(api, code, str(response) if isinstance(response, KafkaError) else code.name)
+            self.changed()
 
         self._metadata.controllers.request(api, message, on_response, self._interval)
 

@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
+from quorate.common.health import Health
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
+from quorate.consensus.paxos.health import health_of
 from quorate.consensus.paxos.host import JOINING, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica, ServiceFactory
@@ -142,6 +144,7 @@ class ControllerMember:
             lambda _, then: self.service.catch_up(then),
         )
         self._apis = ControllerApis(env, config, self.service, self.controllers)
+        self.dispatcher = self._apis.dispatcher
         self._host.links.fallback = self._apis.accept
         self._joiner = AutoJoiner(
             env, self.controllers, _add_voter_request(config, cluster_id, directory), self._is_voter
@@ -189,6 +192,13 @@ class ControllerMember:
     @property
     def position(self) -> MetadataPosition:
         return self.service.position
+
+    @property
+    def problem(self) -> str | None:
+        return self._host.problem
+
+    def health(self) -> Health:
+        return health_of(self._host)
 
     def listen(self, listener: MetadataListener) -> None:
         self.service.listen(listener)

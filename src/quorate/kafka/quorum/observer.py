@@ -4,7 +4,9 @@ from collections.abc import Callable, Iterable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common import internal_errors
 from quorate.common.environment import Environment, Timer
+from quorate.common.health import LEADER, Health, history_view
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka import timings
@@ -58,6 +60,17 @@ class MetadataObserver:
         self._catching_up: dict[Callable[[], None], int] = {}
         """The callbacks of ``_catch_up``, each with the offset that the image must reach."""
         self._stopped = False
+
+    @property
+    def problem(self) -> str | None:
+        if self._link is None or self.leader == NO_LEADER:
+            return "it knows no active controller. Start the controllers, and check the network"
+        return None
+
+    def health(self) -> Health:
+        # The position's term may be an older one, because a term without records does not reach this node.
+        view = {LEADER: f"controller {self.leader}", **history_view(self.position.origin, 0)}
+        return Health(view=view, internal_errors=internal_errors.repeated())
 
     def suspects(self, broker: int) -> bool:
         """Return False. This node is connected to only one controller, so it cannot observe other brokers."""

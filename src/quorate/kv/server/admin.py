@@ -22,9 +22,9 @@ import struct
 from collections.abc import Callable
 
 from quorate import builds
-from quorate.common import internal_errors
 from quorate.common.address import is_host_port
 from quorate.common.time_units import DAY, MILLISECOND, SECOND
+from quorate.consensus.paxos.health import health_of
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
@@ -92,7 +92,7 @@ class AdminApi:
             "last": log.last,
             "ballot": group.peer.acceptor.promised,
             "members": [{"id": member.sid, **host.settings.resolve(member).addresses} for member in log.members],
-            "internal_errors": internal_errors.repeated(),
+            "health": health_of(host)._asdict(),
             "build": builds.running(),
         }
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, counter, encode, gauge, process_families
+from quorate.common.metrics import CONTENT_TYPE, Family, counter, encode, gauge, process_families, ready_gauge
 from quorate.common.process_usage import ProcessUsage
 from quorate.consensus.paxos.host import Host
 from quorate.kv.server.server import KvServer
@@ -54,6 +54,7 @@ class Metrics:
     def _paxos(self) -> Iterator[Family]:
         group = self._host.group
         log = group.peer.acceptor.log
+        yield ready_gauge(self._host.ready)
         yield gauge("quorate_paxos_leading", "1 if this member leads the group", group.leading)
         yield gauge("quorate_paxos_leader", "Member id of the leader, 0 if unknown", group.leader)
         yield gauge("quorate_paxos_members", "Members of the group", len(log.sids))

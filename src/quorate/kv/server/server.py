@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any, NoReturn
 
 from quorate import builds
-from quorate.common import internal_errors
 from quorate.common.address import is_loopback
 from quorate.common.environment import Environment
+from quorate.common.health import Health
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, coordinator_auth, items, results, validation, wire
@@ -55,6 +55,8 @@ class KvServer(Connections):
     ) -> None:
         super().__init__(env, backlog)
         self.describe = describe
+        self.health: Callable[[], Health] = Health
+        """Returns the evidence for ``quorate status``."""
         self.keys = keys
         self.key_file = key_file
 
@@ -78,7 +80,7 @@ class KvServer(Connections):
             "sessions": len(machine.sessions),
             "watches": len(service.watches),
             "intents": len(machine.locks.intents),
-            "internal_errors": internal_errors.repeated(),
+            "health": self.health()._asdict(),
             "build": builds.running(),
         }
 

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Final
 
 from quorate import builds
-from quorate.common import internal_errors
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Listener, Timer
+from quorate.common.health import Health
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.consensus.paxos.health import health_of
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.config import AgentConfig
@@ -212,7 +213,7 @@ class ServerPart:
     def healthy(self) -> bool:
         """Whether this server has a leader, is a voter, and is in the catalog."""
         state, part = self._membership.state, self._registry
-        if part is None or self.leader() is None or state.voter(state.id) is None:
+        if part is None or self.leader() is None or state.voter(state.id) is None or not self._is_ready():
             return False
         return part.registry.loaded and part.registry.member in part.registry.members.alive
 
@@ -222,10 +223,20 @@ class ServerPart:
         is_leader = leader is not None and leader.id == self._membership.state.id
         return {"leader": str(is_leader).lower(), "leader_addr": "" if leader is None else leader.address}
 
+    def _is_ready(self) -> bool:
+        return self._store is not None and self._store.host is not None and self._store.host.ready
+
+    def _health(self) -> Health:
+        """Return the evidence for ``quorate status``. The role shows whether the rest of the server has started."""
+        host = None if self._store is None else self._store.host
+        if host is None:
+            return Health("it has not joined a cluster. Start the other servers, and check retry_join and its log")
+        return health_of(host)
+
     def _role(self) -> str:
         """Return "leader" or "follower", or an empty string until there is a leader and the agent has joined."""
         leader = self.leader()
-        if leader is None or not self._agent_registered:
+        if leader is None or not self._is_ready() or not self._agent_registered:
             return ""
         return "leader" if leader.id == self._membership.state.id else "follower"
 
@@ -234,7 +245,7 @@ class ServerPart:
         status = self._membership.status()
         found = {"node": status.contact.name, "role": self._role(), "applied": status.applied, "ballot": status.term}
         found["lock_delays"] = 0 if self._registry is None else len(self._registry.registry.service.machine.delays)
-        return {**found, "internal_errors": internal_errors.repeated(), "build": builds.running()}
+        return {**found, "health": self._health()._asdict(), "build": builds.running()}
 
     def _report_role(self) -> None:
         if (role := self._role() or ELECTING) != self._reported_role:

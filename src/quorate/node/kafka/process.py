@@ -65,6 +65,7 @@ class KafkaProcess:
     ) -> None:
         self._env = env
         self._on_ready = ready
+        self._role = ELECTING
         self._config = config
         self._disks: list[FileDisk] = []
         self._unusable: dict[str, str] = {}
@@ -90,6 +91,7 @@ class KafkaProcess:
             ]
             full = self._release_reserves()
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
+            self.node.changed = self._report_role
             if config.controller:
                 self.node.metadata.listen(export_state.Guard(config.metadata_dir))
             if env.request_rules is not None:
@@ -216,11 +218,18 @@ class KafkaProcess:
                 # pip hides what the installation says about a missing compiler.
                 log.info("the record loops run interpreted; an installation with a C compiler makes them faster")
             log.info("ready")
-        self._env.report_role("controller" if self.node.metadata.leader == self._config.node_id else "broker")
         self._on_ready()
+
+    def _report_role(self) -> None:
+        node = self.node
+        role = ELECTING if node.problem else "controller" if node.metadata.leader == self._config.node_id else "broker"
+        if role != self._role:
+            self._role = role
+            self._env.report_role(role)
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)
+        self.node.changed = lambda: None
         self._env.report_role(ELECTING)
         self._env.end(1)
 
@@ -229,6 +238,7 @@ class KafkaProcess:
             self._close()
             stopped()
 
+        self.node.changed = lambda: None
         self.node.stop(end)
 
     def _close(self) -> None:

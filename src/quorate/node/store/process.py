@@ -12,6 +12,7 @@ from quorate.common.environment import Environment, Listener
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
+from quorate.consensus.paxos.health import health_of
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.state_machine import LogReplica
@@ -97,6 +98,7 @@ class StorePart:
             self.fail,
             self._role_changed,
         )
+        self.kv_server.health = partial(health_of, self.host)
         self.host.start()
         env.advanced.append(self.kv_server.service.age)
 
@@ -105,10 +107,10 @@ class StorePart:
         return service
 
     def _role_changed(self) -> None:
-        """Report the role. The member is serving while there is a leader."""
+        """Report the role. The member is serving while it is ready."""
         assert self.host is not None
         group = self.host.group
-        if group.leader:
+        if self.host.ready:
             self._report_role("leader" if group.leading else "follower")
         else:
             self._report_role(ELECTING)

@@ -7,15 +7,15 @@ in hash order are sorted here.
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from datetime import UTC, datetime
 
-from quorate.common import internal_errors
 from quorate.common.address import join_host_port
+from quorate.common.health import ZOOKEEPER_ARGUMENT
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import monitor
 from quorate.zookeeper.server.stats import OPERATIONS, TIME_SCALE
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, Role
 
 _MASK_BYTES = 8
-"""The size of stmk's argument. The other words have no argument, and any bytes after them are ignored."""
+"""The size of stmk's argument. Bytes after the other words are ignored, except for ``ZOOKEEPER_ARGUMENT``."""
 
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests"
 
@@ -51,6 +51,8 @@ def execute(
     if not view.serving:
         alternative = _WHEN_NOT_SERVING.get(word)
         return (NOT_SERVING + "\n" if alternative is None else alternative(view)).encode()
+    if word == b"srvr" and argument == ZOOKEEPER_ARGUMENT:
+        return f"{_srvr(view)}{view.health().marked()}\n".encode()
     if word in _CONNECTION_LIST_HANDLERS:
         return _CONNECTION_LIST_HANDLERS[word](view, secure).encode()
     return _HANDLERS[word](view).encode()
@@ -132,8 +134,6 @@ def _server_lines(view: MemberStatus) -> list[str]:
     ]
     if view.role == Role.LEADER:
         lines.append(f"Proposal sizes last/min/max: {stats.proposal_size}")
-    if errors := internal_errors.repeated():
-        lines.append(f"Internal errors: {errors}")
     return lines
 
 

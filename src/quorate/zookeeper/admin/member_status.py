@@ -6,8 +6,10 @@ Values are computed on demand, so a method may take time proportional to the siz
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from quorate.common import internal_errors
+from quorate.common.health import LEADER, MEMBERS, Health, history_view
 from quorate.common.process_usage import ProcessUsage
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import ServerSpec
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
@@ -18,6 +20,9 @@ from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.session_tracker import SessionTracker
 from quorate.zookeeper.server.stats import ServerStats
 from quorate.zookeeper.server.status import ConnectionInfo, LearnerInfo, Phase, Role
+
+_SILENCE_MAX = 2 * SECOND
+"""A member that has been silent for this long, and for a tick, confirms nothing. Pings come every half tick."""
 
 
 def _expiries(tracker: SessionTracker) -> dict[int, list[int]]:
@@ -78,6 +83,29 @@ class MemberStatus:
         if peer.leader is not None:
             return Phase.DISCOVERY if peer.leader.epoch < 0 else Phase.SYNCHRONIZATION
         return Phase.ELECTION
+
+    def health(self) -> Health:
+        """Return the evidence for ``quorate status``. A role is none, because it outlasts a partition by syncLimit."""
+        member, errors = self.member, internal_errors.repeated()
+        peer = member.peer
+        if peer is None:
+            return Health(internal_errors=errors)
+        since = member.env.now() - max(_SILENCE_MAX, self._file.tick_time * MILLISECOND)
+        if peer.leader is not None:
+            synced = [one for one in peer.leader.learners.values() if one.phase == SyncPhase.SYNCED]
+            heard = [self._file.my_id, *(one.sid for one in synced if one.heard >= since)]
+            confirmed = member.configuration.is_quorum(heard)
+        else:
+            confirmed = peer.learner is not None and peer.learner.heard >= since
+        if not confirmed or not member.server.serving:
+            return Health("no quorum confirms it. Start the other members, and check the network between them")
+        terms = member.history.terms
+        view = {
+            LEADER: f"server.{member.role.leader}",
+            **(history_view(terms[0].id, terms[-1].id) if terms else {}),
+            MEMBERS: ", ".join(f"server.{sid}" for sid in sorted(member.configuration.voters)),
+        }
+        return Health(view=view, internal_errors=errors)
 
     @property
     def config(self) -> status.ConfigSummary:

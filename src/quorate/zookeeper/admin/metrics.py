@@ -9,7 +9,7 @@ with ``quorate_``, and process metrics have the standard Prometheus names.
 from collections.abc import Iterator
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels, process_families
+from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels, process_families, ready_gauge
 from quorate.consensus.zab.configuration import PeerType
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.zookeeper.admin.member_status import MemberStatus
@@ -135,6 +135,7 @@ def _families(view: MemberStatus) -> Iterator[Family]:
         yield _summary_family(summary)
     roles = [({"role": role.value}, role == view.role) for role in Role]
     yield labelled("quorate_role", "1 for the role the member has, 0 for the others", "gauge", roles)
+    yield ready_gauge(not view.health().problem)
     yield internal_errors.metric()
     yield from process_families(view.process())
 

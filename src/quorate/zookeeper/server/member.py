@@ -19,6 +19,7 @@ from quorate.consensus import superblock
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
+from quorate.consensus.terms import TermHistory
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
@@ -513,6 +514,11 @@ class ZooKeeperMember(Driver):
             self.store.settle(self._written(partial(file.store, served, self._written(lambda: None))))
 
     # ---- other histories
+
+    @property
+    def history(self) -> TermHistory:
+        """The established terms. There are none on a standalone server, and under an Apache leader."""
+        return TermHistory() if self._histories is None else self._histories.history
 
     def _compare_histories(self, histories: HistoryGuard, only: int = -1) -> None:
         """Compare our history with those of the peers, or ``only`` one. Show it to any that is newly in conflict."""

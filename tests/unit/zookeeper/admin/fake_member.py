@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
+from quorate.common.health import Health
 from quorate.common.process_usage import ProcessUsage
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.configuration import ServerSpec, parse
@@ -59,6 +60,9 @@ class Member(MemberStatus):
             ConnectionInfo(("::1", 39130), 0, 0, WALL, 1812000, 2, False, _second_connection()),
         ]
         self.shown_digests = [(0x100000080, 1234567890123), (0x100000100, (1 << 64) - 5)]
+
+    def health(self) -> Health:
+        return Health("" if self._serving else "no quorum")
 
     @property
     def serving(self) -> bool:

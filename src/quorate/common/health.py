@@ -1,0 +1,60 @@
+"""The evidence that one member gives about itself and its cluster. ``cluster.verdict`` combines that of all."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+CLUSTER, LOG, MODE, LEADER, TERM, MEMBERS = "cluster id", "log", "mode", "leader", "term", "members"
+"""The common keys of ``Health.view``."""
+
+KAFKA_REQUEST: Final = b"\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
+"""An ApiVersions v3 request. Only this client software gets a node's health, as the name of a feature."""
+ZOOKEEPER_ARGUMENT: Final = b" health\n"
+"""The bytes after ``srvr`` that request a line with the health. Apache's servers ignore them."""
+MARKER: Final = "quorate_health="
+"""The text before the JSON object, in a protocol that has no JSON."""
+
+
+class Health(NamedTuple):
+    """One member's evidence. Each text is a clause in lower case, followed by a sentence with the remedy."""
+
+    problem: str = ""
+    """The reason why a write through this member would fail, or empty if a quorum confirms the member."""
+    cluster_problems: Sequence[str] = ()
+    """The other problems, such as offline partitions. A restart of this member would not help."""
+    view: Mapping[str, str] = {}
+    """The facts on which all members must agree, the most fundamental first. Unknown ones are absent."""
+    internal_errors: int = 0
+    """The value of ``internal_errors.repeated``."""
+    leads: bool = False
+    """True for a leader whose protocol does not name the leader in ``view``."""
+
+    @staticmethod
+    def of(fields: object) -> "Health":
+        """Return the health in a decoded JSON object. Raises ValueError."""
+        match fields:
+            case {"problem": str(problem), "cluster_problems": list(problems), "view": dict(view), **rest}:
+                errors = rest.get("internal_errors")
+                facts = {str(key): str(value) for key, value in view.items()}
+                return Health(problem, [*map(str, problems)], facts, errors if isinstance(errors, int) else 0)
+        raise ValueError("expected an object with a member's health")
+
+    def marked(self) -> str:
+        """Return ``MARKER`` and the JSON object, in one line of ASCII."""
+        import json
+
+        return MARKER + json.dumps(self._asdict())
+
+    @staticmethod
+    def find(response: bytes) -> "Health | None":
+        """Return the health that ``marked`` has put into a response, or None, as for the originals."""
+        import json
+
+        try:
+            return Health.of(json.JSONDecoder().raw_decode(response.decode("latin-1").partition(MARKER)[2])[0])
+        except (ValueError, RecursionError):
+            return None
+
+
+def history_view(origin: int, term: int) -> dict[str, str]:
+    """Return the part of a view that names a log and its last term (``consensus.terms``). An unknown id is 0."""
+    return {key: f"{value:016x}" for key, value in ((LOG, origin), (TERM, term)) if value}
