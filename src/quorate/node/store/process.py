@@ -183,9 +183,10 @@ class KvProcess:
         self._env.report_role(role)
         host = self._store.host
         assert host is not None
-        if not host.group.peer.acceptor.log.last or not host.group.peer.members:
+        entries = host.group.peer.acceptor.log
+        if not entries.decided or not (chosen := entries.members_of(entries.decided)):
             return
-        identity = self._identity.having_logged(host.group.peer.members)
+        identity = self._identity.having_logged(chosen)
         if identity != self._identity:
             self._identity, new = identity, directory.NEW_FILE
             self._store.disks[1].submit(

@@ -1,0 +1,111 @@
+"""Formatting a member's directory, and the checks of its configuration file against it (decision 51)."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from quorate.cli import up_format
+from quorate.cluster.data_dir import DataFolder
+from quorate.consensus.paxos.host import JOINING
+from quorate.consensus.paxos.members import PaxosMember
+from quorate.errors import CorruptionError, UsageError
+from quorate.node.store import config as nodeconfig
+from quorate.node.store import directory
+from quorate.node.store.config import KvConfig
+
+
+def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:
+    return tuple(PaxosMember(sid, dict.fromkeys(("peer", "client", "http"), f"{host}:{sid}")) for sid in sids)
+
+
+def log(config: KvConfig, *lists: tuple[PaxosMember, ...]) -> directory.Identity:
+    """Leave the directory as a member does whose log has had these lists."""
+    identity = directory.check(config)
+    for each in lists:
+        identity = identity.having_logged(each)
+    Path(config.data_dir, "journal").mkdir(exist_ok=True)
+    Path(config.data_dir, directory.FILE).write_bytes(identity.pack())
+    return identity
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> KvConfig:
+    """Return the settings of a member of a cluster of three that has run."""
+    config = KvConfig("my node.toml", 1, str(tmp_path / "new/data"), members(1, 2, 3))
+    directory.create(config, joins=False)
+    log(config, config.members)
+    return config
+
+
+@pytest.mark.parametrize(
+    ("edit", "remedy"),
+    [
+        ({"members": members(1, 2, 3, host="new")}, "`quorate member move 'my node.toml'`"),
+        ({"members": members(1, 2) + members(3, host="new")}, "`quorate member move 'my node.toml'`"),
+        ({"members": members(1, 2, 3, 4)}, "`quorate member add 4 --file 'my node.toml' --peer old:4 --client old:4 "),
+        ({"members": members(1, 2)}, "`quorate member remove 3 --file 'my node.toml'`"),
+        ({"members": members(1)}, "`quorate restore kv 'my node.toml' /"),
+        ({"cluster": "other"}, "`quorate restore kv 'my node.toml' /"),
+        ({"accept_quorum": 1}, "`quorate restore kv 'my node.toml' /"),
+        ({"sid": 2}, "belongs to member 1"),
+    ],
+)
+def test_edit_is_refused_with_its_command(config: KvConfig, edit: dict[str, object], remedy: str) -> None:
+    with pytest.raises(UsageError, match=re.escape(remedy)):
+        directory.check(config._replace(**edit))  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("sids", [(1, 2, 3), (1, 2, 3, 4), (1, 2, 4), (1, 2)])
+def test_outdated_file_is_only_a_warning(config: KvConfig, sids: tuple[int, ...]) -> None:
+    identity = log(config, members(1, 2, 3, 4), members(1, 2, 4), members(1, 2))
+    config = config._replace(members=members(*sids))
+    assert directory.check(config).directory == identity.directory
+    assert bool(directory.differences(config, identity.logged[-1])) == (sids != (1, 2))
+
+
+def test_moved_addresses_have_priority_until_the_log_has_all_of_them(config: KvConfig) -> None:
+    with pytest.raises(UsageError, match="expected those of the cluster: 1, 2, 3"):
+        directory.move(config._replace(members=members(1, 2, host="new")))
+    config = config._replace(members=members(1, 2, 3, host="new"))
+    assert directory.move(config)
+    assert log(config, members(1, 2, host="new") + members(3)).moved
+    assert not log(config, config.members).moved
+
+
+@pytest.mark.parametrize("damage", ["no identity", "flipped identity", "no log"])
+def test_incomplete_directory_is_neither_served_nor_formatted(config: KvConfig, damage: str) -> None:
+    identity = Path(config.data_dir, directory.FILE)
+    if damage == "no identity":
+        identity.unlink()
+    elif damage == "flipped identity":
+        identity.write_bytes(identity.read_bytes().replace(b"old:2", b"old:9"))
+    else:
+        Path(config.data_dir, "journal").rmdir()
+    with pytest.raises(CorruptionError, match="`quorate rejoin kv "):
+        directory.check(config)
+    with pytest.raises(UsageError, match="was not changed"):
+        directory.create(config, joins=False)
+
+
+def test_up_founds_a_store_only_once(tmp_path: Path) -> None:
+    def start() -> list[list[str]]:
+        folder = DataFolder(str(tmp_path))
+        folder.choose_ports(3, None)
+        folder.write(["kv"], lambda service: up_format.found(folder, service))
+        for number in (1, 2, 3):
+            up_format.prepare(folder, "kv", number)
+        os.close(folder.lock)
+        return [sorted(path.name for path in data.glob("quorate.*")) for data in datas]
+
+    datas = [tmp_path / f"kv/{number}/data" for number in (1, 2, 3)]
+    founder, joiner = [directory.FILE], [directory.FILE, JOINING]
+    assert start() == [founder] * 3
+    third = nodeconfig.load(str(tmp_path / "kv/3/node.toml"))
+    log(third, third.members)
+    shutil.rmtree(tmp_path / "kv/1")
+    assert start() == [joiner, founder, founder]
+    shutil.rmtree(tmp_path / "kv")
+    assert start() == [[]] * 3, "the members refuse to start, and say why"
