@@ -18,6 +18,8 @@ _COMMAND = re.compile(r"`((?:quorate |kafka-|mv )[^`]+)`")
 _OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage|mv ")
 _FOUNDS = re.compile(r"--new-cluster|--standalone|--initial-controllers")
 _CHANGES_MEMBERS = re.compile(r"quorate member |kafka-metadata-quorum")
+_RECOVER, _UNDO = "recover", "Undo the edit"
+"""The remedies that are more than one command."""
 
 
 class Step(NamedTuple):
@@ -37,10 +39,12 @@ def parse(sequence: str) -> list[Step]:
 
 
 class Repair(NamedTuple):
-    """The outcome of a repair: the remedies other than mounting, formatting and restarting, and the served items."""
+    """The outcome of a repair. The items include the exempt ones."""
 
     remedies: list[str]
+    """What it took besides mounting, formatting and restarting."""
     served: set[str]
+    lost: set[str]
 
 
 class Operator:
@@ -56,6 +60,8 @@ class Operator:
         self.repairs: list[Repair] = []
         self.acknowledged: set[str] = set()
         """The items that must be served."""
+        self._written: set[str] = set()
+        """All items that were acknowledged, also the exempt ones."""
         self._writes = 0
         self._foreign: set[str] = set()
         """The items that a copy of the cluster has acknowledged."""
@@ -67,6 +73,8 @@ class Operator:
         self._empty: set[int] = set()
         """Those of them that can tell so."""
         self._edited = False
+        self._added: list[int] = []
+        """The members that only an edit has added."""
         self._stale: set[int] = set()
         """The members that have not read their edited file yet."""
         self._forked: set[int] = set()
@@ -197,6 +205,7 @@ class Operator:
             return f"item-{self._writes:04}" in items or not self._is_sound()
 
         assert self.driver.wait(is_written), "a green cluster takes no write"
+        self._written |= items
         # Exemption: the writes to a second history are given up with it.
         if not self._forked:
             self.acknowledged |= items
@@ -274,7 +283,9 @@ class Operator:
         return self._last_id
 
     def grow(self) -> None:
-        node = self._new_member()
+        self._grow(self._new_member())
+
+    def _grow(self, node: int) -> None:
         self._started[node] = set(self.acknowledged)
         self.driver.grow(node)
 
@@ -295,7 +306,8 @@ class Operator:
 
     def edit(self) -> None:
         """Add two members to all files, as a change of ``replicas`` in a Helm chart does."""
-        for node in (self._new_member(), self._new_member()):
+        self._added = [self._new_member(), self._new_member()]
+        for node in self._added:
             self._empty.add(node)
             self._after_damage(node, set())
         self._configure()
@@ -304,64 +316,81 @@ class Operator:
 
     def repair(self) -> None:
         """Mount all volumes, start all members with their current files, and follow the messages until all is green."""
-        driver = self.driver
+        driver, added = self.driver, self._added
         for node in sorted({node for node, _ in self.volumes.unmounted}):
             self.mount(node)
         for node in sorted(self._stale):
             self.stop(node)
+        done = self._follow_until_green()
+        if self._added:
+            driver.rebalance()
+            self._await_green()
+        self._check_caught_up()
+        self._damaged, self._empty, self._forked, self._edited, self._added = set(), set(), set(), False, []
+        for node in added if _UNDO in done else ():
+            driver.members.append(node)
+            self.volumes.wipe(node)
+            self._grow(node)
+            self._await_green()
+        self._check_served(self.acknowledged)
+        found = driver.read(driver.members[0], self._written)
+        served = self.acknowledged | set(filter(found.get, self._written))
+        self.repairs.append(Repair([text for text in done if " format " not in text], served, self._written - served))
+
+    def _check_caught_up(self) -> None:
+        for node in self._damaged & set(self.driver.members):
+            replicated = {item for item in self._started[node] & self.acknowledged if not item.startswith("single")}
+            lacking = replicated - self.volumes.mounted_items(node)
+            assert not lacking, f"the status is green, but member {node} lacks {sorted(lacking)}"
+
+    def _follow_until_green(self) -> list[str]:
+        """Return the remedies that were applied."""
+        driver = self.driver
         done: list[str] = []
         for _ in range(_REPAIR_ROUNDS):
             for node in driver.members:
                 if not driver.running(node):
                     self.start(node)
-            assert driver.wait(lambda: bool(self._advice()) or self._has_exited() or driver.green()), (
+            assert driver.wait(lambda: self._has_exited() or driver.green() or bool(self._advice())), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
-            if self._advice() and not self._has_exited():
+            if not self._has_exited():
+                # A running member's problem may pass by itself.
                 driver.settle()
-            if not (advice := self._advice()) and driver.green():
-                break
-            done += self._follow(advice)
-        else:
-            raise AssertionError(f"the remedies do not help: {done}")
-        if self._edited:
-            driver.rebalance()
-            self._await_green()
-        for node in self._damaged:
-            replicated = {item for item in self._started[node] & self.acknowledged if not item.startswith("single")}
-            lacking = replicated - self.volumes.mounted_items(node)
-            assert not lacking, f"the status is green, but member {node} lacks {sorted(lacking)}"
-        self._damaged, self._empty, self._forked, self._edited = set(), set(), set(), False
-        self._check_served(self.acknowledged)
-        self.repairs.append(Repair([command for command in done if " format " not in command], set(self.acknowledged)))
+                if driver.green():
+                    return done
+            done += self._follow(self._advice())
+        raise AssertionError(f"the remedies do not help: {done}")
 
     def _has_exited(self) -> bool:
         return not all(map(self.driver.running, self.driver.members))
 
     def _advice(self) -> dict[int, str]:
-        """Return the first remedy in each member's messages that fits what the operator has done."""
+        """Return the remedy in each member's messages that fits what the operator has done."""
         advice = {}
         mistaken = self._damaged | self._forked
         for node in self.driver.members:
             text = self.driver.messages(node)
             if 2 * len(mistaken) >= len(self.driver.members) and re.search(self.driver.lost_quorum, text):
-                advice[node] = "recover"
+                advice[node] = _RECOVER
             for command in reversed(_COMMAND.findall(text)):
                 if _OFFLINE.match(command):
                     if node in mistaken and not _FOUNDS.search(command):
                         advice[node] = command
                 elif self._edited and _CHANGES_MEMBERS.match(command):
                     advice[node] = command
+            if self._added and _UNDO in text:
+                advice[node] = _UNDO
         return advice
 
     def _follow(self, advice: dict[int, str]) -> list[str]:
-        commands = {node: command for node, command in advice.items() if command != "recover"}
+        commands = {node: command for node, command in advice.items() if command != _RECOVER}
+        if _UNDO in commands.values():
+            self._undo_edit()
+            return [_UNDO]
         if advice and not commands:
-            for node in self.driver.members:
-                self.stop(node)
-            survivor = max(self.driver.members, key=lambda n: len(self.volumes.mounted_items(n) & self.acknowledged))
-            self.driver.recover(survivor)
-            return ["recover"]
+            self._recover()
+            return [_RECOVER]
         for node, command in commands.items():
             if _OFFLINE.match(command):
                 self.stop(node)
@@ -369,3 +398,31 @@ class Operator:
             else:
                 self.driver.run(command)
         return list(commands.values())
+
+    def _undo_edit(self) -> None:
+        for node in self.driver.members:
+            self.stop(node)
+        for node in self._added:
+            self.driver.members.remove(node)
+            self._damaged.discard(node)
+        self._added = []
+        self.driver.configure()
+
+    def _recover(self) -> None:
+        for node in self.driver.members:
+            self.stop(node)
+        held = {node: len(self.volumes.mounted_items(node) & self.acknowledged) for node in self.driver.members}
+        self.driver.recover(max(held, key=lambda node: (held[node], node not in self._damaged)))
+
+
+class Observer(Operator):
+    """Applies steps to the original's servers. It checks only that a repair brings back all data."""
+
+    def _check(self) -> None:
+        if self._is_sound():
+            self._await_green()
+        else:
+            self.driver.settle()
+
+    def _check_caught_up(self) -> None:
+        pass

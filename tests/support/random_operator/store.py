@@ -79,8 +79,9 @@ class Store(Servers):
         backup = self.root / "survivor"
         corruption.copy(self.volume(survivor, "data"), backup)
         for node in self.members:
-            shutil.rmtree(self.volume(node, "data"))
-            self.volume(node, "data").mkdir()
-            self.execute("quorate", "restore", "kv", self.file(node), backup, f"--restored={self._restored}")
+            if node != survivor:
+                self.execute("quorate", "rejoin", "kv", self.file(node))
+            source = self.volume(node, "data") if node == survivor else backup
+            self.execute("quorate", "restore", "kv", self.file(node), source, f"--restored={self._restored}")
         self._restored += 1
         shutil.rmtree(backup)
