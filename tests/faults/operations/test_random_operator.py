@@ -1,0 +1,96 @@
+"""The random operator with real processes (docs/verification/operator-matrix.md).
+
+To repeat a failure, add the sequence from its note to ``SEQUENCES``.
+"""
+
+import contextlib
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tests.support import kafka, processes, soaking
+from tests.support.random_operator.consul import Consul
+from tests.support.random_operator.driver import Driver
+from tests.support.random_operator.kafka import Kafka, Quorum
+from tests.support.random_operator.machine import explore
+from tests.support.random_operator.model import Observer, Operator
+from tests.support.random_operator.store import Store
+from tests.support.random_operator.system import System
+from tests.support.random_operator.zookeeper import ZooKeeper
+
+pytestmark = pytest.mark.slow
+
+CLUSTERS: dict[str, Callable[..., Driver]] = {
+    "store": Store,
+    "consul": Consul,
+    "zookeeper": ZooKeeper,
+    "zookeeper-standalone": lambda root, system, **kind: ZooKeeper(root, system, 1, **kind),
+    "kafka-static": lambda root, system, **kind: Kafka(root, system, Quorum.STATIC, **kind),
+    "kafka-dynamic": lambda root, system, **kind: Kafka(root, system, Quorum.DYNAMIC, **kind),
+    "kafka-image": lambda root, system, **kind: Kafka(root, system, Quorum.IMAGE, **kind),
+    "kafka-single": lambda root, system, **kind: Kafka(root, system, Quorum.STATIC, 1, **kind),
+}
+WITH_ORIGINAL = [name for name in CLUSTERS if name.startswith(("zookeeper", "kafka"))]
+
+IN_CI = {
+    "store": "wipe 1; repair; wipe 2; wipe 3; repair",
+    "consul": "wipe 1; repair",
+    "zookeeper": "unmount 1 log; unmount 2 log; unmount 3 log; start 1; start 2; repair",
+    "kafka-static": "unmount 1 second; start 1; wipe 2; repair",
+}
+SEQUENCES = [
+    ("store", "wipe 1; repair; wipe 2; repair; wipe 3; repair"),
+    ("store", "copy; readdress 1; readdress 2; readdress 3; repair; edit; repair"),
+    ("consul", "copy; grow; shrink 1; wipe 2; wipe 3; repair"),
+    ("zookeeper", "kill 3; restore 1; restore 2; start 1; start 2; write; repair"),
+    ("zookeeper", "copy; grow; shrink 1; readdress 2; wipe 3; repair"),
+    ("zookeeper-standalone", "edit; start 2; start 3; repair"),
+    ("kafka-static", "unmount 1; unmount 2; start 1; start 2; write; repair; wipe 1; wipe 2; repair"),
+    ("kafka-dynamic", "readdress 1; repair; readdress 2; repair; readdress 3; repair; grow; shrink 1"),
+    ("kafka-image", "kill 3; unmount 1; unmount 2; start 1; start 2; write; repair"),
+    ("kafka-single", "edit; start 2; start 3; repair"),
+]
+"""The sequences of known faults."""
+STEPS = 8
+SEQUENCE_S = 90.0
+"""The usual duration of a random sequence."""
+
+
+def compare_with_original(cluster: str, ours: Operator, root: Path) -> None:
+    """Replay a sequence on Apache's servers. Where they keep an item or recover by themselves, ours must have too."""
+    if reason := (kafka if cluster.startswith("kafka") else processes).why_no_apache():
+        pytest.skip(reason)
+    # The comparison ends with the first repair that Apache's servers fail.
+    with Observer(CLUSTERS[cluster](root, System(), apache=True)) as theirs, contextlib.suppress(AssertionError):
+        theirs.replay(ours.sequence)
+    for our, their in zip(ours.repairs, theirs.repairs, strict=False):
+        assert their.remedies or not our.remedies, f"Apache's servers recover by themselves after: {ours.sequence}"
+        assert not our.lost & their.served, f"Apache's servers keep more after: {ours.sequence}"
+
+
+@pytest.mark.parametrize("cluster", IN_CI)
+def test_short_sequence(cluster: str, tmp_path: Path) -> None:
+    with Operator(CLUSTERS[cluster](tmp_path, System())) as operator:
+        operator.replay(IN_CI[cluster])
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
+def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+    with Operator(CLUSTERS[cluster](tmp_path_factory.mktemp("ours"), System())) as operator:
+        operator.replay(sequence)
+    if cluster in WITH_ORIGINAL:
+        compare_with_original(cluster, operator, tmp_path_factory.mktemp("apache"))
+
+
+@pytest.mark.soak
+@pytest.mark.chaos
+@pytest.mark.parametrize("cluster", CLUSTERS)
+def test_random_sequences(cluster: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+    passed: list[Operator] = []
+    compared = cluster in WITH_ORIGINAL
+    sequences = soaking.rounds(2, SEQUENCE_S * (3 if compared else 1))
+    explore(lambda root: CLUSTERS[cluster](root, System()), sequences, STEPS, finished=passed.append)
+    for operator in passed if compared else ():
+        compare_with_original(cluster, operator, tmp_path_factory.mktemp("apache"))
