@@ -4,32 +4,17 @@ To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """
 
 import contextlib
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from tests.support import kafka, processes, soaking
-from tests.support.random_operator.consul import Consul
-from tests.support.random_operator.driver import Driver
-from tests.support.random_operator.kafka import Kafka, Quorum
+from tests.support.random_operator.clusters import CLUSTERS
 from tests.support.random_operator.machine import explore
 from tests.support.random_operator.model import Observer, Operator
-from tests.support.random_operator.store import Store
 from tests.support.random_operator.system import System
-from tests.support.random_operator.zookeeper import ZooKeeper
 
 pytestmark = pytest.mark.slow
 
-CLUSTERS: dict[str, Callable[..., Driver]] = {
-    "store": Store,
-    "consul": Consul,
-    "zookeeper": ZooKeeper,
-    "zookeeper-standalone": lambda root, system, **kind: ZooKeeper(root, system, 1, **kind),
-    "kafka-static": lambda root, system, **kind: Kafka(root, system, Quorum.STATIC, **kind),
-    "kafka-dynamic": lambda root, system, **kind: Kafka(root, system, Quorum.DYNAMIC, **kind),
-    "kafka-image": lambda root, system, **kind: Kafka(root, system, Quorum.IMAGE, **kind),
-    "kafka-single": lambda root, system, **kind: Kafka(root, system, Quorum.STATIC, 1, **kind),
-}
 WITH_ORIGINAL = [name for name in CLUSTERS if name.startswith(("zookeeper", "kafka"))]
 
 IN_CI = {

@@ -18,6 +18,8 @@ from tests.support.random_operator.system import Process, System
 HOST = "127.0.0.1"
 ATTEMPT_S = 1.0
 """The timeout of one read or write. A cluster without a quorum uses it up."""
+_STOP_S = 10.0
+"""The time until a member that was told to stop is killed. Apache's last Kafka node waits for a controller."""
 
 
 class Servers(Driver):
@@ -92,7 +94,7 @@ class Servers(Driver):
         return True
 
     def settle(self) -> None:
-        self.wait(lambda: all(map(self.running, self.members)) and self.green(), self.system.settle_s)
+        self.wait(self.green, self.system.settle_s)
 
     def must(self, condition: Callable[[], bool], what: str) -> None:
         assert self.wait(condition), f"timeout: {what}"
@@ -139,9 +141,8 @@ class Servers(Driver):
         if self.running(node):
             self._processes[node].terminate()
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._processes[node].wait(self.system.timeout_s)
-            assert not self.running(node), f"member {node} does not stop"
-        self._problems = {}
+                self._processes[node].wait(_STOP_S)
+        self.kill(node)
 
     def kill(self, node: int) -> None:
         if self.running(node):
@@ -160,6 +161,9 @@ class Servers(Driver):
     # ---- Status
 
     def green(self) -> bool:
+        return all(map(self.running, self.members)) and self._status()
+
+    def _status(self) -> bool:
         done = self.system.run(["quorate", "status", "--json", "--timeout", "1", *map(self.address, self.members)])
         rows = map(json.loads, done.stdout.splitlines())
         self._problems = {row["address"]: row["problem"] or "" for row in rows if "address" in row}
@@ -175,7 +179,7 @@ class Servers(Driver):
         if not self.running(node):
             return self.output(node)
         if not self._problems:
-            self.green()
+            self._status()
         # The log of a healthy member has only problems that are over.
         problem = self._problems.get(self.address(node), "")
         return problem and f"{self.output(node)}status: {problem}\n"
