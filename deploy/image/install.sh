@@ -15,7 +15,7 @@ for name in kafka-topics kafka-configs kafka-consumer-groups kafka-console-produ
     zookeeper-server-start; do
     link /opt/confluent/bin/$name /opt/kafka/bin/$name.sh /opt/bitnami/kafka/bin/$name.sh /kafka/bin/$name.sh
 done
-for name in zkServer zkCli; do
+for name in zkServer zkServer-initialize zkCli; do
     link /opt/zookeeper/bin/$name.sh /opt/bitnami/zookeeper/bin/$name.sh
 done
 link /opt/confluent/bin/cub

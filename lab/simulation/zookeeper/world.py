@@ -101,7 +101,11 @@ class MemberIncarnation:
         if world.roster is not None:
             config, dynamic_files = world.roster.load(self.sid, others[0], config)
         settings = StoreSettings(
-            preallocate=config.preallocate, snap_count=config.snap_count, snapshot_turn=world.options["snapshot_turn"]
+            preallocate=config.preallocate,
+            snap_count=config.snap_count,
+            snapshot_turn=world.options["snapshot_turn"],
+            autocreate=config.create_database,
+            separate=world.options["two_disks"] and world.options["terms"],
         )
         file = Superblock(env, world.disks[self.sid].superblock, self.sid, "")
         store = Store(log_disk, data_disk, env, settings, HistorySuperblock(file, config.voter))

@@ -162,6 +162,7 @@ def test_members_without_a_zoo_cfg_keep_a_change_in_their_data_directory(tmp_pat
         start(two, three)  # The first list of member 2 would need member 1.
         assert read_config(two) == changed
         assert sorted(stored.read_text().splitlines()) == sorted(changed.text.splitlines())
+        assert "server.1=" in (two.folder / "quorate.given").read_text()
         assert exists(three, "/before")
         assert exists(three, "/after")
         assert "cannot be rewritten" in two.process.output()

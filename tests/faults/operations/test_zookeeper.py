@@ -12,7 +12,7 @@ from tests.faults.corruption.test_zookeeper import ZooKeeper
 from tests.faults.operations.matrix import OLD, ROWS, OperatedService, rows
 from tests.integration.cli.test_backup import connected, quorate
 from tests.support import corruption
-from tests.support.ensembles import OURS, THEIRS
+from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import ServerProcess, wait_until
 
 IN_CI = ("empty on two while one is down",)
@@ -74,6 +74,29 @@ def test_old_member_does_not_join_a_restored_ensemble(zookeeper: OperatedZooKeep
     assert zookeeper.refusing() == [3]
     zookeeper.check(1, 2)
     zookeeper.recover(3)
+
+
+@pytest.mark.soak
+def test_standalone_history_is_set_aside_under_an_apache_leader(tmp_path: Path) -> None:
+    with Ensemble([OURS], tmp_path / "alone") as alone, connected(alone) as client:
+        client.create("/order", b"kept")
+    ensemble = Ensemble([OURS, THEIRS, THEIRS], tmp_path / "grown")
+    first, *others = ensemble.members
+    corruption.copy(alone.member(1).folder / "version-2", first.folder / "version-2")
+    try:
+        for started in (others, [first]):
+            for member in started:
+                member.start()
+            for member in started:
+                member.wait_serving()
+    finally:
+        for member in ensemble.members:
+            member.stop()
+    (kept,) = first.folder.glob("set-aside-*")
+    restored = Ensemble([OURS], tmp_path / "restored")
+    quorate("restore", "zookeeper", restored.member(1).config, kept)
+    with restored, connected(restored) as client:
+        assert client.get("/order")[0] == b"kept"
 
 
 @pytest.mark.soak

@@ -10,6 +10,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_version_body, path_watch_body
 
+from quorate.cli.main import main
 from quorate.common.address import split_host_port
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
@@ -68,11 +69,23 @@ def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
 def test_missing_log_directory_is_not_created_without_autocreate(tmp_path: Path) -> None:
     """The directory may be an unmounted volume. A member without its log would vote as if it had lost nothing."""
     folder = tmp_path / "volume"
-    ensemble = Ensemble([OURS], tmp_path, {"dataLogDir": str(folder), "datadir.autocreate": "false"})
+    ensemble = Ensemble(
+        [OURS], tmp_path, {"dataLogDir": str(folder), "datadir.autocreate": "false", "db.autocreate": "false"}
+    )
     (member,) = ensemble.members
-    with pytest.raises(AssertionError, match=r"volume does not exist, and datadir\.autocreate is false"):
+    with pytest.raises(AssertionError, match=r"version-2 does not exist, and datadir\.autocreate is false"):
         ensemble.start()
     assert (member.stop(), folder.exists()) == (2, False)
     folder.mkdir()
+    with pytest.raises(AssertionError, match="`mkdir -p "):
+        ensemble.start()
+    member.stop()
+    initialize = ["tool", "zkServer-initialize", f"--configfile={member.config}", "--myid=1"]
+    assert [main(initialize), main(initialize)] == [0, 1]
+    with ensemble:
+        assert member.mode == "standalone"
+    assert not (member.folder / "initialize").exists()
+    assert main([*initialize, "--force"]) == 0
+    assert (member.folder / "set-aside-1/version-2/snapshot.0").exists()
     with ensemble:
         assert member.mode == "standalone"

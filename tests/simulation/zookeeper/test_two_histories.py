@@ -26,8 +26,8 @@ Image = list[dict[str, Any]]
 class OperatedWorld(World):
     """Three members whose disks an operator replaces. ``rolled_back`` is the checker for the history on old disks."""
 
-    def __init__(self, seed: int) -> None:
-        options = quiet(seed, 3, terms=True, two_disks=True, snap_count=100_000).options
+    def __init__(self, seed: int, **changes: object) -> None:
+        options = quiet(seed, 3, **{"terms": True, "two_disks": True, "snap_count": 100_000, **changes}).options
         super().__init__(seed, options, keep_trace=False)
         self.rolled_back = deepcopy(self.checker)
         self.damaged.update(self.members)

@@ -16,7 +16,8 @@ as every reachable voter has voted in this round. Apache ZooKeeper always waits.
 
 A member whose disk has lost part of its history (``incomplete``) could form a quorum with a lagging member, and the two
 would discard acknowledged transactions. So it abstains by sending zxid -1, which Apache's servers ignore too. It either
-joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one.
+joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one. If
+those that abstain are a quorum, they may have had the only copies, so the best vote must reach what this member lost.
 
 Weights can make one member a quorum. After its start it has no connections yet, so it also waits for unreachable voters
 before it elects itself. If it has no history, its disk may have been replaced, so it abstains for up to initLimit.
@@ -31,7 +32,7 @@ leader needs them to establish its epoch. Apache ignores older rounds, so the vo
 
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import version_of
-from quorate.consensus.zab.messages import Notification, State, Vote
+from quorate.consensus.zab.messages import Notification, State, Vote, epoch_of
 from quorate.consensus.zab.replica import ZabReplica
 from quorate.consensus.zab.timings import FINALIZE_WAIT, PROMPT_INTERVAL, RESEND_MAX, RESEND_MIN
 
@@ -80,6 +81,8 @@ class Election:
         """The time until which the first election also waits for unreachable voters, whose links may still open."""
         self._awaited: set[int] = set()
         """The voters whose notifications an incomplete member still awaits. It abstains while there are any."""
+        self._abstaining: set[int] = set()
+        """The other voters whose last vote, while this member abstained, was an abstention."""
         self._abstain_until = NEVER
         self._replica = replica
         self._own = self.vote
@@ -132,6 +135,7 @@ class Election:
         self._own = Vote(self.sid, last_zxid, current_epoch) if self.votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
         maybe_replaced = not self.incomplete and not self._replica.current_epoch and self._decides_alone()
         self._awaited = set(self.voters) - {self.sid} if maybe_replaced or (self.incomplete and self.votes) else set()
+        self._abstaining = set()
         self._abstain_until = now + self._replica.settings.init_limit if maybe_replaced else NEVER
         self.vote = Vote(self.sid, _ABSTENTION, current_epoch) if self._awaited else self._own
         self._received = {}
@@ -276,13 +280,22 @@ class Election:
             self.notify(sender)
 
     def _receive_abstaining(self, now: int, sender: int, notification: Notification) -> None:
-        """Collect votes while abstaining. The best vote of all other voters covers anything this member has lost."""
+        """Collect the votes of all other voters while abstaining, until the best one covers what this member lost."""
         self._awaited.discard(sender)
         self.round = max(self.round, notification.round)
-        if notification.vote.zxid != _ABSTENTION:
+        if notification.vote.zxid == _ABSTENTION:
+            self._abstaining.add(sender)
+        else:
+            self._abstaining.discard(sender)
             self._own = max(notification.vote, self._own, key=Vote.order)
-        if not self._awaited:
+        if self._awaited:
+            return
+        lost = self._replica.lost
+        covered = (self._own.epoch, self._own.zxid) >= (epoch_of(lost), lost)
+        if covered or not self._replica.active.is_quorum([*self._abstaining, self.sid]):
             self._end_abstention(now)
+        else:
+            self._awaited = set(self.voters) - {self.sid}
 
     def _end_abstention(self, now: int) -> None:
         self._awaited, self._abstain_until, self._prompt_at = set(), NEVER, NEVER

@@ -207,6 +207,7 @@ class ZabReplica:
         "events",
         "history",
         "incomplete",
+        "lost",
         "outbox",
         "pending",
         "settings",
@@ -236,18 +237,20 @@ class ZabReplica:
         """A newer configuration that may be committed. It is stored before the entry that holds it."""
         self.incomplete = False
         """True if the disk has lost part of the history, and no leader has replaced it yet."""
+        self.lost = 0
+        """The last zxid that an incomplete member is known to have had, or 0."""
         self.outbox = outbox
         self.writes: list[WriteRequest] = []
         self.events: list[ServiceEvent] = []
         self.disconnects: list[int] = []
 
-    def mark_incomplete(self) -> None:
-        """Record, before the first election, that the disk has lost part of the history.
+    def mark_incomplete(self, lost: int = 0) -> None:
+        """Record, before the first election, that the disk has lost part of the history, up to ``lost`` if known.
 
         The current epoch may then certify a history that no longer exists. It falls back to the epoch of the last
         remaining transaction, which was this member's current epoch when it logged that transaction.
         """
-        self.incomplete = True
+        self.incomplete, self.lost = True, lost
         self.current_epoch = min(self.current_epoch, epoch_of(self.history.last))
 
     def accept_epoch(self, epoch: int) -> int:
@@ -267,7 +270,7 @@ class ZabReplica:
         if epoch == self.current_epoch and not self.incomplete:
             return self.outbox.durable
         self.current_epoch = epoch
-        self.incomplete = False
+        self.incomplete, self.lost = False, 0
         token = self.outbox.token()
         self.writes.append(StoreCurrentEpoch(epoch, token))
         return token

@@ -47,6 +47,11 @@ def set_kv_aside(config: nodeconfig.KvConfig) -> str:
     return _set_aside(config.data_dir, (directory.FILE, *directory.DATA))
 
 
+def set_zookeeper_aside(folder: str) -> str:
+    """Leave no trace of a history in a locked dataDir or dataLogDir. Return and raise as ``kv`` does."""
+    return _set_aside(folder, (FOLDER, superblock.FILE))
+
+
 def zookeeper(file: str) -> str:
     """Set aside the data of a ZooKeeper member, and return a one-line summary. Raises UsageError or StorageError.
 
@@ -63,7 +68,13 @@ def zookeeper(file: str) -> str:
         for folder in folders:
             disks.enter_context(closing(FileDisk(folder, loop))).lock()
         present = [folder for folder in folders if os.path.lexists(f"{folder}/{FOLDER}")] or [config.data_dir]
-        return "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
+        summary = "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
+        if not config.create_folders:
+            for folder in folders:
+                with _storage_errors(folder):
+                    os.mkdir(f"{folder}/{FOLDER}")
+                    sync(folder)
+        return summary
 
 
 def kafka_controller(file: str | None) -> str:

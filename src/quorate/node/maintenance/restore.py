@@ -124,6 +124,8 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
                 terms.write(term_file.restored(tree, config.ensemble.voters))
                 syscalls.fsync(terms.fileno())
             sync(os.path.join(folder, FOLDER))
+    if not config.create_folders:
+        os.makedirs(os.path.join(config.data_log_dir, FOLDER), exist_ok=True)
     summary = f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
     return summary + warning
 

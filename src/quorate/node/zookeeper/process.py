@@ -5,6 +5,7 @@ import contextlib
 import logging
 import os
 import re
+import shlex
 import stat
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -46,6 +47,7 @@ from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.persistence.term_file import TermFile
+from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.member import Ports, ZooKeeperMember
 from quorate.zookeeper.server.stats import ServerStats
@@ -89,6 +91,8 @@ class MemberProcess:
             snap_count=config.snap_count,
             snap_size=config.snap_size_limit,
             trust_empty_snapshot=config.trust_empty_snapshot,
+            autocreate=config.create_database,
+            separate=not os.path.samefile(config.data_dir, config.data_log_dir),
             compression=config.snapshot_compression,
             log_folder=config.data_log_dir,
             data_folder=config.data_dir,
@@ -106,7 +110,7 @@ class MemberProcess:
             lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
-            HistoryGuard(env, TermFile(env, data_disk, settings.data_folder)),
+            HistoryGuard(env, TermFile(env, data_disk, settings.data_folder), config.file),
             member_list=MemberListFile(data_disk, settings.data_folder),
             resolve=env.resolve,
         )
@@ -191,6 +195,12 @@ class MemberProcess:
         They are separate even for the same directory, so that snapshots do not delay the log.
         """
         config = self._config
+        for folder in (config.data_dir, config.data_log_dir):
+            if not config.create_folders and not os.path.isdir(path := os.path.join(folder, FOLDER)):
+                raise UsageError(
+                    f"{path} does not exist, and datadir.autocreate is false. If the volume is not mounted, mount it."
+                    f" For a new member or a replaced disk, run `mkdir -p {shlex.quote(path)}`"
+                )
         disks: list[FileDisk] = []
         locked: set[str] = set()
         try:
@@ -213,6 +223,8 @@ class MemberProcess:
         files, disk = open_dynamic_files(self._config, self._disks[0], self._env.loop)
         if disk is not None:
             self._disks.append(disk)
+        # After an error the disk fails every write, which stops the member.
+        files.record_given(self._config.overridden or self._config.ensemble, lambda error: None)
         return files
 
     def _http_port(

@@ -24,6 +24,8 @@ NEXT_SUFFIX: Final = ".dynamic.next"
 FALLBACK: Final = "quorate"
 """The name in ``dataDir`` that takes the place of ``zoo.cfg``. Only its two dynamic files exist."""
 FALLBACK_ACTIVE: Final = f"{FALLBACK}.dynamic"
+FALLBACK_GIVEN: Final = f"{FALLBACK}.given"
+"""The list in the configuration at the last start. It tells an edited list from one that is only out of date."""
 UNLISTED_KEY: Final = "unlistedServer"
 """The key for this member's own line while the configuration lacks it. Apache ignores it, and cannot restart then."""
 
@@ -56,6 +58,10 @@ class DynamicFiles:
         A killed process may have left its last rename or removal only in the page cache.
         """
         self._disk.submit([Sync("")], done)
+
+    def record_given(self, configured: Configuration, done: Done) -> None:
+        """Store the list of a configuration that cannot be rewritten. Otherwise only call ``done``."""
+        self._disk.submit(_replace(FALLBACK_GIVEN, _sorted_lines(configured, True)) if self._path is None else [], done)
 
     def store(self, active: Configuration, pending: Configuration | None, myself: ServerSpec, done: Done) -> None:
         """Store both configurations, and call ``done`` when they are durable. ``myself`` is this member's last line.

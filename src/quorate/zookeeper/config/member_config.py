@@ -22,6 +22,10 @@ class MemberConfig(RequestSettings):
     data_dir: str = ""
     data_log_dir: str = ""
     """The directory of the transaction log, by default ``data_dir``."""
+    create_folders: bool = True
+    """datadir.autocreate: whether a start creates a missing ``version-2``."""
+    create_database: bool = True
+    """db.autocreate: whether a member votes with an empty database although it has no file ``initialize``."""
     my_id: int = 1
     """The id in ``dataDir/myid``. A standalone server without that file uses the only listed server's id, or 1."""
 
@@ -34,6 +38,8 @@ class MemberConfig(RequestSettings):
     """The active configuration at the start. A standalone server ignores it."""
     ensemble_file: str = ""
     """The dynamic file that holds ``ensemble``, or empty if ``file`` does."""
+    overridden: Configuration | None = None
+    """The list in the configuration, if a later one in ``data_dir`` has replaced it as ``ensemble``."""
     pending: Configuration | None = None
     """The configuration of a reconfig that was not finished when the member stopped."""
     unlisted: ServerSpec | None = None

@@ -34,6 +34,7 @@ from quorate.consensus.zab.configuration import (
     Configuration,
     ConfigurationBuilder,
     PeerType,
+    ServerSpec,
     parse_peer_type,
     parse_port,
     parse_server,
@@ -41,7 +42,7 @@ from quorate.consensus.zab.configuration import (
 from quorate.errors import ConfigError
 from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config import sasl, tls
-from quorate.zookeeper.config.dynamic_files import FALLBACK, FALLBACK_ACTIVE, NEXT_SUFFIX, UNLISTED_KEY
+from quorate.zookeeper.config.dynamic_files import FALLBACK, FALLBACK_ACTIVE, FALLBACK_GIVEN, NEXT_SUFFIX, UNLISTED_KEY
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
@@ -167,7 +168,6 @@ class _Parser:
         """The authentication settings for clients and members."""
         self.dynamic_file: str | None = None
         self.configured_role: PeerType | None = None
-        self.create_folders = True
         self.admin_host = WILDCARD
         self.admin_port = 8080
         self.metrics_provider = ""
@@ -415,9 +415,6 @@ class _Parser:
         if not config.data_dir:
             raise ConfigError("dataDir is not set", self.file)
         config.data_log_dir = config.data_log_dir or config.data_dir
-        for folder in (config.data_dir, config.data_log_dir):
-            if not self.create_folders and not self.exists(folder):
-                self.fail_at("datadir.autocreate", f"{folder} does not exist, and datadir.autocreate is false")
         self.at = Setting("", "", self.dynamic_file or self.file)
         config.ensemble = self.checked(self.members.build)
         self.finish_local_sessions()
@@ -559,6 +556,8 @@ class _Parser:
             if stored.reconfigured:
                 if not config.reconfig_enabled:
                     self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
+                self.check_addresses_unedited(stored, active_file)
+                config.overridden = config.ensemble
                 self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
                 config.unlisted, config.ensemble, config.ensemble_file = config.myself, stored, active_file
                 self.use_own_client_addresses()
@@ -570,6 +569,22 @@ class _Parser:
             config.pending = None if newest is config.ensemble else newest
         elif unfinished := next(filter(self.exists, next_files if self.dynamic_file else next_files[1:]), ""):
             raise ConfigError("a reconfiguration is not finished, expected reconfigEnabled=true", unfinished)
+
+    def check_addresses_unedited(self, stored: Configuration, file: str) -> None:
+        """Refuse an edit that the list in ``file`` would override. A copy of the data would join its original."""
+        for before in self.read_stored(os.path.join(self.config.data_dir, FALLBACK_GIVEN)):
+            for server in self.config.ensemble.servers:
+                used = stored.server(server.id)
+                if used is None or _same_addresses(server, used) or _same_addresses(server, before.server(server.id)):
+                    continue
+                self.at = self.server_lines[server.id]
+                self.fail(
+                    f"server.{server.id} was changed to {server}, but {file} has {used} after a reconfig. If this is a"
+                    " copy of the data, or the whole ensemble has moved, write the new lines into that file too. To"
+                    " move one member of a running ensemble, restore the line and run"
+                    f" `quorate member add {server.id} --zookeeper --user super --peer {server.quorum}:"
+                    f"{server.election_addresses[0].port}`"
+                )
 
     def use_own_client_addresses(self) -> None:
         config, myself = self.config, self.config.myself
@@ -752,6 +767,15 @@ def _text(parser: _Parser, value: str) -> str:
     return value
 
 
+def _same_addresses(line: ServerSpec, other: ServerSpec | None) -> bool:
+    """Return whether two lines have the same quorum and election addresses. A wildcard in ``line`` is any host."""
+    ours = (*line.quorum_addresses, *line.election_addresses)
+    theirs = () if other is None else (*other.quorum_addresses, *other.election_addresses)
+    return len(ours) == len(theirs) and all(
+        one.port == two.port and one.host in (two.host, WILDCARD, "::") for one, two in zip(ours, theirs, strict=True)
+    )
+
+
 def _host(parser: _Parser, value: str) -> str:
     if not value:
         parser.warn(f"{parser.at.key} is empty, which Java takes as 127.0.0.1, as does Quorate")
@@ -761,7 +785,8 @@ def _host(parser: _Parser, value: str) -> str:
 
 _SUPPORTED: dict[str, _Setter] = {
     "dataDir": _field("data_dir", _Parser.path),
-    "datadir.autocreate": _deferred("create_folders", _Parser.boolean),
+    "datadir.autocreate": _field("create_folders", _Parser.boolean),
+    "db.autocreate": _field("create_database", _Parser.boolean),
     "dataLogDir": _field("data_log_dir", _Parser.path),
     "tickTime": _field("tick_time", _number(1)),
     "initLimit": _field("init_limit_ticks", _number(0)),

@@ -180,7 +180,6 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "znode.container.maxPerMinute": Unsupported(WARN, "empty containers are removed as they are found"),
     "serializeLastProcessedZxid.enabled": Unsupported(WARN, "snapshots always record their last zxid", ON),
     "txnLogSizeLimitInKb": Unsupported(WARN, "a log file ends with a snapshot (snapCount, snapSizeLimitInKb)", ("-1",)),
-    "db.autocreate": Unsupported(REFUSE, "a member with an empty data folder would vote as if it had lost nothing", ON),
     # monitoring
     "admin.httpVersion": Unsupported(WARN, "the admin server speaks HTTP/1.1", ("11",)),
     "jvm.pause.monitor": Unsupported(WARN, PAUSES, ON),

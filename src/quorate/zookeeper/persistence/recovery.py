@@ -30,6 +30,8 @@ _log = logging.getLogger(__name__)
 
 ACCEPTED_EPOCH: Final = "acceptedEpoch"
 CURRENT_EPOCH: Final = "currentEpoch"
+INITIALIZE: Final = "initialize"
+"""The file beside ``version-2`` that lets one start create an empty database although db.autocreate is false."""
 TEMPORARY_PREFIX: Final = "tmp."
 """The prefix of snapshots that are being written. A suffix would not work: Apache loads ``snapshot.5.tmp``."""
 
@@ -41,11 +43,18 @@ class Recovery:
     """The state in both directories, which the constructor reads.
 
     ``log_folder`` and ``data_folder`` prefix file names in messages. ``trust_empty_snapshot`` allows replaying a log
-    without a snapshot. Raises CorruptionError, UsageError or StorageError; the member must then not start.
+    without a snapshot, and ``autocreate`` is db.autocreate. Raises CorruptionError, UsageError or StorageError; the
+    member must then not start.
     """
 
     def __init__(
-        self, log_disk: Disk, data_disk: Disk, log_folder: str, data_folder: str, trust_empty_snapshot: bool
+        self,
+        log_disk: Disk,
+        data_disk: Disk,
+        log_folder: str,
+        data_folder: str,
+        trust_empty_snapshot: bool,
+        autocreate: bool = True,
     ) -> None:
         self._log_folder = log_folder
         self._data_folder = data_folder
@@ -66,9 +75,9 @@ class Recovery:
         self._check_log_covers(unreadable, last)
         if tree is None and tail.entries and not trust_empty_snapshot:
             raise StorageError(
-                f"{log_folder}{FOLDER}: the log has transactions, but there is no snapshot that they continue from; "
-                "expected"
-                " one, or snapshot.trust.empty=true if this is an upgrade from ZooKeeper 3.4"
+                f"{log_folder}{FOLDER}: the log has transactions, but there is no snapshot that they continue from;"
+                f" expected one in {data_folder}{FOLDER}, or snapshot.trust.empty=true if this is an upgrade from"
+                " ZooKeeper 3.4"
             )
         for note in tail.notes:
             _log.warning("%s", note)
@@ -80,10 +89,18 @@ class Recovery:
         self._read_epochs()
         self.empty = tree is None and not tail.entries
         """True if there is no snapshot and no transaction, so that the member starts a new history."""
+        # Apache's script writes the file into dataDir, and its server looks for it in dataLogDir.
+        marked = [disk for disk in (log_disk, data_disk) if disk.exists(INITIALIZE)]
+        self.creation: list[Step] = []
+        """The steps that create the empty database, if that must wait for a leader because db.autocreate is false."""
         if tree is None:
             tree = DataTree()
             if self.empty:
-                self._first_snapshot(tree)
+                self.snapshot_zxid = 0
+                if autocreate or marked:
+                    self._repairs += _first_snapshot(tree)
+                else:
+                    self.creation.append((data_disk, [*_first_snapshot(tree), Sync(FOLDER)]))
         self.tree = tree
         self.steps: list[Step] = []
         """The operations to make durable, one step after another, before anything is stored or promised.
@@ -104,6 +121,7 @@ class Recovery:
             read += _syncs(log_disk, base, removed)
         self.steps.append((log_disk, [*read, *leftovers(log_disk), Sync(FOLDER)]))
         self.steps.append((data_disk, [*self._repairs, Sync(FOLDER)]))
+        self.steps += [(disk, [Remove(INITIALIZE), Sync("")]) for disk in marked]
 
     def _check_folders(self, log_names: list[str]) -> None:
         """Reject directories that hold each other's files (ZOOKEEPER-2967).
@@ -182,17 +200,6 @@ class Recovery:
             offset += len(piece)
             yield piece
 
-    def _first_snapshot(self, tree: DataTree) -> None:
-        """Write an empty snapshot to a new directory. Both Apache and Quorate need one to start from a log."""
-        self.snapshot_zxid = 0
-        temporary, final = snapshot_paths(0)
-        self._repairs += (
-            Remove(temporary),
-            Write(temporary, 0, list(snapshot_file(tree))),
-            Sync(temporary),
-            Rename(temporary, final),
-        )
-
     # ---- epochs
 
     def _read_epochs(self) -> None:
@@ -258,6 +265,17 @@ class Recovery:
         raise CorruptionError(
             f"{self._data_folder}{FOLDER}/{name}", 0, f"expected an epoch as a decimal number, found {text!r}"
         )
+
+
+def _first_snapshot(tree: DataTree) -> list[Operation]:
+    """Return the operations that write an empty snapshot. Both Apache and Quorate need one to start from a log."""
+    temporary, final = snapshot_paths(0)
+    return [
+        Remove(temporary),
+        Write(temporary, 0, list(snapshot_file(tree))),
+        Sync(temporary),
+        Rename(temporary, final),
+    ]
 
 
 def _syncs(log_disk: Disk, zxid: int, but: Collection[str]) -> list[Operation]:

@@ -12,20 +12,24 @@ Guarantees:
   was never reported as durable (see ``txn_log``).
 - A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
 - The superblock, if there is one, claims only what is durable. Recovery reports a history that ends earlier.
+- A start that misses a part of the history does not record that until a leader repairs it. So the member is complete
+  again if it returns with the right volumes.
+- Before a truncation or an installed snapshot may drop acknowledged transactions, ``set_aside`` copies them.
 - After the first error, every later call fails with that error. The member must stop and recover.
 """
 
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.messages import ZabEntry
+from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
 from quorate.errors import QuorateError, StorageError
+from quorate.zookeeper.persistence import set_aside, volumes
 from quorate.zookeeper.persistence.compression import PLAIN, compress
 from quorate.zookeeper.persistence.recovery import (
     ACCEPTED_EPOCH,
@@ -36,7 +40,7 @@ from quorate.zookeeper.persistence.recovery import (
     snapshot_paths,
 )
 from quorate.zookeeper.persistence.snapshot import size_of, snapshot_file
-from quorate.zookeeper.persistence.snapshot_install import PREFIX, Installation
+from quorate.zookeeper.persistence.snapshot_install import PREFIX, Installation, Step
 from quorate.zookeeper.persistence.snapshot_writer import TURN_BYTES, SnapshotWriter
 from quorate.zookeeper.persistence.superblock import HistorySuperblock
 from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, TxnLog, cut_after, zxid_of
@@ -58,6 +62,8 @@ class StoreSettings:
         snapshot_turn: The bytes of a snapshot that are written in one slice.
         log_size: The size at which a new log file starts. With 0, only a snapshot starts one.
         trust_empty_snapshot: Whether a log without a snapshot is replayed, which upgrades from ZooKeeper 3.4 need.
+        autocreate: db.autocreate: whether an empty directory is trusted without the file ``initialize``.
+        separate: Whether the log has a directory of its own.
         compression: The compression of new snapshots, as a constant of ``compression.py``.
         log_folder: The prefix of log file names in messages.
         data_folder: The prefix of other file names in messages.
@@ -72,6 +78,8 @@ class StoreSettings:
         snapshot_turn: int = TURN_BYTES,
         log_size: int = 0,
         trust_empty_snapshot: bool = False,
+        autocreate: bool = True,
+        separate: bool = False,
         compression: str = PLAIN,
         log_folder: str = "",
         data_folder: str = "",
@@ -82,6 +90,8 @@ class StoreSettings:
         self.snapshot_turn = snapshot_turn
         self.log_size = log_size
         self.trust_empty_snapshot = trust_empty_snapshot
+        self.autocreate = autocreate
+        self.separate = separate
         self.compression = compression
         self.log_folder = log_folder and log_folder.rstrip("/") + "/"
         self.data_folder = data_folder and data_folder.rstrip("/") + "/"
@@ -92,10 +102,21 @@ class Recovered:
 
     ``tail`` holds the transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
     ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``superblock``).
+    ``lost`` is the last zxid that this start misses, or 0. ``unpaired`` is true if a separate dataLogDir lacks it.
     ``committed`` is the last zxid in ``tail`` that is known to be committed (see ``Store.record_committed``), or 0.
     """
 
-    __slots__ = ("accepted_epoch", "committed", "current_epoch", "incomplete", "snapshot_zxid", "tail", "tree")
+    __slots__ = (
+        "accepted_epoch",
+        "committed",
+        "current_epoch",
+        "incomplete",
+        "lost",
+        "snapshot_zxid",
+        "tail",
+        "tree",
+        "unpaired",
+    )
 
     def __init__(
         self, tree: DataTree, snapshot_zxid: int, tail: list[ZabEntry], accepted_epoch: int, current_epoch: int
@@ -106,6 +127,8 @@ class Recovered:
         self.accepted_epoch = accepted_epoch
         self.current_epoch = current_epoch
         self.incomplete = False
+        self.lost = 0
+        self.unpaired = False
         self.committed = 0
 
 
@@ -143,6 +166,8 @@ class Store:
         self._stopped = False
         self._error: StorageError | None = None
         self._writer: SnapshotWriter | None = None
+        self._postponed: list[Step] | None = None
+        """The steps of recovery that wait for a leader's repair, together with the superblock."""
         self.snapshot_zxid = -1
         """The zxid of the newest durable snapshot."""
         self.snapshots_taken = 0
@@ -153,21 +178,34 @@ class Store:
         self._txns_due = 0
         self._bytes_due = 0
 
-    def recover(self, check: Callable[[Recovery], None] | None = None) -> Recovered:
+    def recover(self, check: Callable[[Recovery, Recovered], None] | None = None) -> Recovered:
         """Read the stored state, and queue the repairs ahead of all later writes.
 
         ``check`` sees that state before any file is changed. It and this method raise CorruptionError, UsageError or
         StorageError; the member must then not start.
         """
         settings = self._settings
+        pairing = volumes.Pairing(self._log_disk, self._data_disk, self._env) if settings.separate else None
+        if pairing is not None and pairing.foreign:
+            raise StorageError(
+                f"{settings.log_folder}{FOLDER} (dataLogDir) was not written together with"
+                f" {settings.data_folder}{FOLDER} (dataDir): the two have different ids in {volumes.PATH}"
+            )
         found = Recovery(
-            self._log_disk, self._data_disk, settings.log_folder, settings.data_folder, settings.trust_empty_snapshot
+            self._log_disk,
+            self._data_disk,
+            settings.log_folder,
+            settings.data_folder,
+            settings.trust_empty_snapshot,
+            settings.autocreate,
         )
         zxid = max(found.snapshot_zxid, 0)
         recovered = Recovered(found.tree, zxid, found.tail, found.accepted_epoch, found.current_epoch)
         superblock = self._superblock
         if superblock is not None:
-            superblock.recover(found, settings.log_folder)
+            superblock.recover(found, settings.log_folder, pairing is not None and pairing.log_missing)
+            recovered.lost = superblock.lost
+            recovered.unpaired = superblock.lost > 0 and pairing is not None and pairing.known
             recovered.incomplete = superblock.incomplete
             recovered.committed = superblock.committed
             if superblock.accepted_epoch > found.accepted_epoch:
@@ -175,17 +213,30 @@ class Store:
                 repair = epoch_operations(ACCEPTED_EPOCH, superblock.accepted_epoch)
                 found.steps.append((self._data_disk, [*repair, Sync(FOLDER)]))
         if check is not None:
-            check(found)
+            check(found, recovered)
         self.snapshot_zxid = found.snapshot_zxid
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
         self._reset_due()
         self._txns_at -= len(found.tail)
         if found.snapshot_zxid < 0:
             self.make_snapshot_due()  # a log without a snapshot is trusted only once
+        later = [*found.creation, *([] if pairing is None else pairing.steps)]
+        if recovered.lost and recovered.incomplete:
+            self._postponed = later
+        else:
+            found.steps += later
         self._run(lambda finished: self._steps(found.steps, finished), self._repaired)
-        if superblock is not None:
+        if superblock is not None and self._postponed is None:
             self._run(superblock.store, self._superblock_written)  # only now is the recovered history durable
         return recovered
+
+    def _begin_repair(self) -> None:
+        """Queue what ``recover`` has postponed. Call it before the history or the current epoch changes."""
+        steps, superblock = self._postponed, self._superblock
+        if steps is not None and superblock is not None:
+            self._postponed = None
+            self._run(superblock.store, self._superblock_written)
+            self._run(partial(self._steps, steps), self._repaired)
 
     def settle(self, done: Done) -> None:
         """Call ``done`` when the recovered state and its repairs are durable."""
@@ -238,6 +289,8 @@ class Store:
 
     def append(self, entries: list[ZabEntry], done: Done) -> None:
         """Log ``entries``, which must follow all earlier ones."""
+        if self._postponed is not None:
+            self._begin_repair()
         done = self._recording(lambda superblock: superblock.logged(entries, self._superblock_written), done)
         if self._exclusive or self._jobs or self._error is not None:
             self._run(lambda finished: self._txn_log.append(entries, finished), done, exclusive=False)
@@ -261,6 +314,7 @@ class Store:
                 )
             self._lower_durable_end(zxid, lambda: self._truncate_log(zxid, finished), finished)
 
+        self._run(partial(self._keep_unless_contained, zxid, None), self._superblock_written)
         self._run(start, self._recording(lambda superblock: superblock.truncated(zxid, self._superblock_written), done))
 
     def _truncate_log(self, zxid: int, finished: Done) -> None:
@@ -277,11 +331,44 @@ class Store:
         self.make_snapshot_due()
         self._steps([(self._log_disk, group) for group in groups], finished)
 
+    def _keep_unless_contained(self, zxid: int, entries: list[ZabEntry] | None, finished: Done) -> None:
+        """Set the history aside if a truncation after ``zxid``, or a snapshot with ``entries``, may lose a write."""
+        if self._superblock is None:
+            finished(None)
+            return
+        last = self._txn_log.last_zxid
+        known = [at for at in (self._superblock.acknowledged, self.snapshot_zxid) if at > zxid and at & LAST_COUNTER]
+        # Only a standalone server writes in epoch 0. It commits all that it logs, and no zxid shows who has a copy.
+        standalone = last > 0 and not epoch_of(last) and (entries is not None or last > zxid)
+        if standalone or (known and set(known) - {entry.zxid for entry in entries or ()}):
+            self._set_aside(finished)
+        else:
+            finished(None)
+
+    def _set_aside(self, finished: Done) -> None:
+        self._cancel_snapshot()
+        folder = f"{set_aside.PREFIX}{self._txn_log.last_zxid:#x}"
+        _log.warning(
+            "the new history may lack acknowledged transactions, so the present one is kept in %s%s",
+            self._settings.data_folder,
+            folder,
+        )
+        steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder)
+        self._after_flush(partial(self._copy, steps, finished), finished)
+
+    def _copy(self, steps: Iterator[Step], finished: Done) -> None:
+        step = next(steps, None)
+        if step is None:
+            finished(None)
+        else:
+            step[0].submit(step[1], _continuation(partial(self._copy, steps, finished), finished))
+
     def store_accepted_epoch(self, epoch: int, done: Done) -> None:
         done = self._recording(lambda superblock: superblock.accepted(epoch, self._superblock_written), done)
         self._store_epoch(ACCEPTED_EPOCH, epoch, done)
 
     def store_current_epoch(self, epoch: int, done: Done) -> None:
+        self._begin_repair()
         superblock = self._superblock
         if superblock is None:
             self._store_epoch(CURRENT_EPOCH, epoch, done)
@@ -296,13 +383,14 @@ class Store:
         """Start ``write`` when all earlier calls are durable, and hold later ones until it calls its callback."""
         self._run(lambda finished: self._after_flush(lambda: write(finished), finished), done)
 
-    def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
+    def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done, restores: bool = False) -> None:
         """Atomically replace the history with ``tree`` and the ``entries`` after it.
 
-        ``tree`` is the leader's state as of ``zxid``.
-
-        See snapshot_install.py.
+        ``tree`` is the leader's state as of ``zxid``, or a backup that the call ``restores``. See snapshot_install.py.
         """
+        self._begin_repair()
+        keep = self._set_aside if restores else partial(self._keep_unless_contained, zxid, entries)
+        self._run(keep, self._superblock_written)
         done = self._recording(lambda superblock: superblock.installed(zxid, entries, self._superblock_written), done)
         self._run(partial(self._install, tree, zxid, entries), done)
 

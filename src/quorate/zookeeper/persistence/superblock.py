@@ -29,6 +29,8 @@ _ZXID: Final = Struct(">Q")
 _EPOCHS: Final = 56
 """The number of epochs whose last zxids fit in the file."""
 _COMMITTED: Final = 1 << 63
+EVERYTHING: Final = (1 << 63) - 1
+"""The lost zxid of a member that cannot know what it has lost."""
 
 
 def _zxids(body: bytes) -> tuple[list[int], int]:
@@ -57,22 +59,26 @@ class HistorySuperblock:
     """Tracks what the store has made durable, and checks a recovered history against it.
 
     ``incomplete`` is true from a start that finds a loss until the member has adopted a leader's history. A server that
-    is not a ``voter`` reports the loss and continues with the epochs in its files: a standalone server has no leader to
-    repair it, and no quorum relies on an observer.
+    is not a ``voter`` continues with the epochs in its files: a standalone server has no leader to repair it, and no
+    quorum relies on an observer.
     """
 
     def __init__(self, file: Superblock, voter: bool) -> None:
         self.accepted_epoch = 0
         self.incomplete = False
         self.committed = 0
+        self.lost = 0
+        """The last zxid that was durable, if this start misses it. It is 0 if ``version-2`` was emptied on purpose."""
+        self._unsure = 0
+        """The last recovered zxid, if the file does not show which part of the log is committed."""
         self._file = file
         self._voter = voter
         self._current_epoch = 0
         self._installed = 0
         self._ends: list[int] = []
 
-    def recover(self, found: Recovery, log_folder: str) -> None:
-        """Compare the recovered history with the file.
+    def recover(self, found: Recovery, log_folder: str, log_missing: bool = False) -> None:
+        """Compare the recovered history with the file. ``log_missing`` is that of ``volumes.Pairing``.
 
         Raises:
             CorruptionError: The history has a gap, or the directory belongs to another member.
@@ -84,11 +90,19 @@ class HistorySuperblock:
             # The log may end before that transaction. A tail of an older epoch may then have been discarded.
             known = [entry.zxid for entry in found.tail if committed & ~LAST_COUNTER <= entry.zxid <= committed]
             self.committed = max(known, default=0)
-        if found.current_epoch > self._current_epoch:
+        outdated = found.current_epoch > self._current_epoch
+        if outdated:
             # The file is outdated: a crash came before its update, or an Apache server has used the directory since.
             self.incomplete, self._installed, self._ends = False, 0, []
         self._check_gaps(found, log_folder)
         self._check_end(found, log_folder)
+        if body and log_missing:
+            # The file follows the log with a delay, so it may not name what is missing.
+            self.incomplete, self.lost = True, max(self.lost, found.last_zxid + 1)
+        if found.creation:
+            self.incomplete, self.lost = True, EVERYTHING
+        if outdated or self.incomplete or not body:
+            self._unsure = found.last_zxid
         if not self._voter:
             self.incomplete, self.accepted_epoch, self._current_epoch = False, 0, 0
         self.accepted_epoch = max(self.accepted_epoch, found.accepted_epoch)
@@ -114,6 +128,7 @@ class HistorySuperblock:
         last = max([self._installed, *self._ends])
         if found.last_zxid < last or found.current_epoch < self._current_epoch:
             self.incomplete = True
+            self.lost = last if found.last_zxid < last and not found.empty else 0
             log.error(
                 "%s%s: the history ends at zxid %#x in epoch %d, but %s shows that zxid %#x in epoch %d was durable:"
                 " a file was deleted, truncated, replaced or damaged",
@@ -125,12 +140,12 @@ class HistorySuperblock:
                 last,
                 self._current_epoch,
             )
-        if self.incomplete and self._voter:
-            log.warning(
-                "this member's history is incomplete: it does not vote until the other members have elected a leader,"
-                " or all of them run. To accept the loss instead, stop the member and remove %s",
-                self._file.shown,
-            )
+
+    @property
+    def acknowledged(self) -> int:
+        """The last zxid that is known to be committed, or of which the file cannot tell."""
+        # A transaction proves that its epoch was established, which has committed all earlier ones.
+        return max(self.committed, self._unsure, *self._ends[-2:-1])
 
     # ---- delayed updates; ``done`` receives the result of the delayed write
 
@@ -167,12 +182,13 @@ class HistorySuperblock:
     def entered(self, epoch: int, done: Done) -> None:
         """Record that the current epoch is durable, and with it the whole history of that epoch's leader."""
         self._current_epoch = epoch
-        self.incomplete = False
+        self.incomplete, self._unsure = False, 0
         self.store(done)
 
     def lower(self, zxid: int, done: Done) -> None:
         """Durably lower the recorded end to ``zxid``. The history may be truncated there after ``done``."""
         self._drop_after(zxid)
+        self.committed, self._unsure = min(self.committed, zxid), min(self._unsure, zxid)
         self.store(done)
 
     def store(self, done: Done) -> None:

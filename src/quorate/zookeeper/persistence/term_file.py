@@ -1,4 +1,4 @@
-"""The file in which a member of an ensemble keeps the terms of its log (docs/decisions/0045).
+"""The file in which a server keeps the terms of its log (docs/decisions/0045).
 
     "QUORTERM", u32 CRC-32 of the terms followed by the end, u64 end, terms (see ``consensus.terms``)
 
@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
-from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment, Timer
 from quorate.consensus.superblock import DELAY
 from quorate.consensus.terms import Term, TermHistory, Terms, unpack_terms
@@ -66,11 +66,12 @@ class TermFile:
         self._terms = terms
         return TermHistory(unpack_terms(terms), end)
 
-    def store(self, terms: Terms, end: int, done: Done) -> None:
-        """Replace the file. The next write of an epoch makes the new name durable."""
+    def store(self, terms: Terms, end: int, done: Done, sync: bool = False) -> None:
+        """Replace the file. Without ``sync``, the next write of an epoch makes the new name durable."""
         self._terms, self._end = b"".join([term.pack() for term in terms]), end
         write = Write(_TEMPORARY, 0, [_header(self._terms, end), self._terms])
-        self._disk.submit([Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH)], done)
+        operations: list[Operation] = [Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH)]
+        self._disk.submit([*operations, Sync(FOLDER)] if sync else operations, done)
 
     def advance(self, end: int, done: Done) -> None:
         """Write ``end`` after ``DELAY``. Calls in the meantime share that write, and their ``done`` is dropped."""

@@ -7,11 +7,12 @@ The histories travel as *trailers* of votes and of LEADERINFO. Apache reads only
 (FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). A member that follows a leader without a trailer
 forgets its terms, and an unknown history conflicts with no other.
 
+A standalone server's history is a single term without voters, and all of it is committed.
+
 A vote shows only the terms of established epochs. Another leader may still commit what any other one has discarded.
 """
 
 import logging
-from typing import Final
 
 from quorate.common.disk import Done
 from quorate.common.environment import Environment
@@ -21,11 +22,6 @@ from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
 from quorate.zookeeper.persistence.term_file import MAGIC, TermFile
 
 log = logging.getLogger(__name__)
-
-_ADVICE: Final = (
-    "they are never merged, and no transaction was changed. Mount the right volumes, or run quorate rejoin zookeeper"
-    " on the members whose history is given up (see docs/operations.md)"
-)
 
 
 def fork_of(one: TermHistory, other: TermHistory) -> int:
@@ -40,6 +36,11 @@ def fork_of(one: TermHistory, other: TermHistory) -> int:
     return min([zxid for zxid in (one.fork(other), *discarded) if zxid], default=0)
 
 
+def _began_alone(history: TermHistory) -> bool:
+    """Return whether a standalone server has written the first transactions."""
+    return bool(history.end) and (not history.terms or not history.terms[0].voters)
+
+
 def _decode(trailer: bytes) -> TermHistory | None:
     return TermHistory.unpack(trailer[len(MAGIC) :]) if trailer.startswith(MAGIC) else None
 
@@ -47,8 +48,9 @@ def _decode(trailer: bytes) -> TermHistory | None:
 class HistoryGuard:
     """The history of one member, and those of its peers. Methods that take a trailer raise RemoteProtocolError."""
 
-    def __init__(self, env: Environment, file: TermFile) -> None:
+    def __init__(self, env: Environment, file: TermFile, config_file: str = "zoo.cfg") -> None:
         self._env = env
+        self._config_file = config_file
         self._file = file
         self._written: Done = lambda error: None
         self._terms: Terms = ()
@@ -63,10 +65,13 @@ class HistoryGuard:
         """The zxid of the fork, for each connected member that has another history."""
 
     def recover(self, last: int, current_epoch: int, written: Done) -> None:
-        """Read the file, given the recovered last zxid and epoch. ``written`` gets the result of each later write."""
+        """Read the file, given the last durable zxid and the epoch. ``written`` gets the result of each write."""
         self._written = written
         terms, end = self._file.read()
-        if not terms or current_epoch > terms[-1].epoch:
+        alone = bool(terms) and not terms[-1].voters and terms[-1].epoch == epoch_of(last)
+        if alone or not epoch_of(last):  # Only a standalone server writes in epoch 0, and Apache's has no terms.
+            self._end = end = last if last & LAST_COUNTER else 0
+        if not terms or (current_epoch > terms[-1].epoch and not alone):
             return  # an Apache server may have used the directory since
         self._terms = terms
         self._established = epoch_of(last) == terms[-1].epoch
@@ -81,7 +86,19 @@ class HistoryGuard:
         """The established terms, and the last zxid that is known to be committed."""
         return TermHistory(self._terms if self._established else self._terms[:-1], self._end)
 
+    @property
+    def known(self) -> bool:
+        """Whether the history has terms. It has none under an Apache leader."""
+        return bool(self._terms)
+
     # ---- epochs
+
+    def serving_alone(self, last: int) -> None:
+        """Give a standalone server's history a new identity, if it came from an ensemble, a backup or Apache."""
+        terms = self._terms
+        if not terms or terms[-1].voters or terms[-1].epoch != epoch_of(last):
+            self._terms = (Term(1, int.from_bytes(self._env.secret(8)), epoch_of(last), self._env.wall_ms(), ()),)
+            self._file.store(self._terms, 0, self._written, sync=True)
 
     def propose(self, epoch: int, last: int, sid: int) -> None:
         """Create the term of this member as the prospective leader of ``epoch``, with a log that ends at ``last``."""
@@ -176,7 +193,17 @@ class HistoryGuard:
 
     def _describe(self, sid: int, theirs: TermHistory, fork: int) -> str:
         own, other = (f"{term_at(h.terms, fork)} (committed up to {h.end:#x})" for h in (self.history, theirs))
+        rejoin = f"run `quorate rejoin zookeeper {self._config_file}`"
+        advice = f"If a volume is not mounted, mount it. To give up this member's history, {rejoin}"
+        if _began_alone(self.history) and not _began_alone(theirs):
+            advice = (
+                "This member has the data of a standalone server, and the others began without it. To keep it, run"
+                " quorate rejoin zookeeper on each of the others, as their logs say, and start all members"
+            )
+        elif _began_alone(theirs) and not _began_alone(self.history):
+            advice = f"Member {sid} has the data of a standalone server. To keep it, {rejoin}, and start all members"
         return (
             f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"
-            f" member {sid} has {other}; {_ADVICE}"
+            f" member {sid} has {other}; they are never merged, and no transaction was changed. {advice}"
+            " (see docs/operations.md)"
         )

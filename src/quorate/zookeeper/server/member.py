@@ -15,7 +15,6 @@ from typing import Final, NamedTuple, cast
 from quorate.common.disk import Done
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus import superblock
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
@@ -71,9 +70,11 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.member_list_file import MemberListFile, ServedList
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
-from quorate.zookeeper.persistence.store import Store
+from quorate.zookeeper.persistence.store import Recovered, Store
+from quorate.zookeeper.persistence.superblock import EVERYTHING
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
+from quorate.zookeeper.server import lost_history
 from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.membership import (
     MembershipError,
@@ -163,7 +164,11 @@ class ZooKeeperMember(Driver):
         self.server.stages.standalone = config.standalone
         started_at = env.now()
         self._member_list = member_list
-        recovered = store.recover(self._check_members)
+        try:
+            recovered = store.recover(self._check_recovered)
+        except StorageError as error:
+            error.args = (f"{error}. {lost_history.advice(config)}",)
+            raise
         self.server.stats.dbinittime.record(env.now() - started_at)
         self.server.stats.startup_txns_loaded.record(len(recovered.tail))
         self.server.tree = recovered.tree
@@ -176,6 +181,8 @@ class ZooKeeperMember(Driver):
         """The error of the election port, if the member has stopped because of it."""
         self._dynamic_files = dynamic_files
         self._histories = None if config.standalone else histories
+        self._identity = histories if config.standalone else None
+        """The history of a standalone server, which has no peers to compare it with."""
         self._linked: frozenset[int] = frozenset()
         """The members that are connected on the election port."""
         self.myself = config.myself
@@ -195,10 +202,12 @@ class ZooKeeperMember(Driver):
                 config.commit_log_count,
             )
             if recovered.incomplete:
-                _check_repairable(config)
-                self.peer.replica.mark_incomplete()
-            if histories is not None:
-                histories.recover(self.peer.replica.history.last, recovered.current_epoch, self._written(lambda: None))
+                # Without forceSync, a power loss may take the end of every log. The operator has accepted that.
+                self.peer.replica.mark_incomplete(recovered.lost if config.force_sync or not tail else 0)
+                log.warning("%s", self.problem)
+        if histories is not None:
+            last = max(store.last_zxid, 0 if self.peer is None else self.peer.replica.lost % EVERYTHING)
+            histories.recover(last, recovered.current_epoch, self._written(lambda: None))
         self.election_links = ElectionLinks(
             self._ports.members,
             config.my_id,
@@ -228,9 +237,17 @@ class ZooKeeperMember(Driver):
         self.last_snapshot: tuple[int, int] | None = None
         """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
 
-    def _check_members(self, found: Recovery) -> None:
-        """Raise MembershipError unless the configured member list fits the data."""
+    @property
+    def problem(self) -> str | None:
+        """The reason why this member abstains from elections, with the remedy, or None."""
+        if self.peer is None or not self.peer.replica.incomplete:
+            return None
+        return lost_history.describe(self.config, self.peer.replica.lost)
+
+    def _check_recovered(self, found: Recovery, recovered: Recovered) -> None:
+        """Raise MembershipError unless the member list fits the data, or UsageError if no leader can repair it."""
         config = self.config
+        lost_history.check_repairable(config, recovered)
         if not config.standalone:
             MembershipGuard(config).check_data_folder(config.data_dir, published_list(found.tree), found.tail)
         file = self._member_list
@@ -313,9 +330,9 @@ class ZooKeeperMember(Driver):
         events = drained.events if server.serving and not self._deferred else self._next_slice(drained.events)
         if events:
             self._handle_events(events)
-            if self._read_only is not None:
-                self.store.record_committed(server.tree.last_zxid)
             histories, role = self._histories, self.role
+            if self._read_only is not None or (histories is not None and role.serving and not histories.known):
+                self.store.record_committed(server.tree.last_zxid)
             if histories is not None and role.serving and histories.serving(role.epoch, server.tree.last_zxid):
                 self._compare_histories(histories)
         # Skip the check if this drain only has writes, because another drain follows them.
@@ -634,6 +651,8 @@ class ZooKeeperMember(Driver):
             server.tree.publish_config(self.configuration.text, self.configuration.version, self.env.wall_ms())
             log.info("%s, epoch %#x, leader %d: serving", STATES[role.state], role.epoch, role.leader)
             self._record_members(self.configuration)
+        elif self._identity is not None:
+            self._identity.serving_alone(server.tree.last_zxid)
         if role.state == State.LEADING:
             # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()
@@ -686,7 +705,7 @@ class ZooKeeperMember(Driver):
             parser = write.snapshot
             assert isinstance(parser, SnapshotParser)
             parser.tree.last_zxid = write.zxid
-            self.store.install(parser.tree, write.zxid, write.entries, done)
+            self.store.install(parser.tree, write.zxid, write.entries, done, restores=self.peer is None)
 
     def _done(self, token: int) -> Done:
         """Return the callback of a write. Writes go to several files, but are reported to the core in order."""
@@ -828,13 +847,3 @@ class ZooKeeperMember(Driver):
         self.server.stats.snap_count += 1
         tree: DataTree = self.server.tree
         return tree.last_zxid, snapshot_stream(tree)
-
-
-def _check_repairable(config: MemberConfig) -> None:
-    """Raise StorageError if a member with an incomplete history would lead, and replace the other members' data."""
-    has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled  # a removed member still follows
-    if config.ensemble.voters == (config.my_id,) and has_learners:
-        raise StorageError(
-            f"{config.data_dir}: the history is incomplete, and no leader can repair it because this member is the only"
-            f" voter. Copy version-2 from the member with the highest zxid, if any. Then remove {superblock.FILE}"
-        )

@@ -376,6 +376,23 @@ def test_list_in_data_dir_is_used_after_a_reconfig_or_if_it_is_equal(settings: s
     assert any("out of date" in warning for warning in config.warnings) == (used and "server.4" in settings)
 
 
+def test_edited_address_is_not_overridden_by_the_list_in_data_dir() -> None:
+    """A copy of the data would otherwise dial the members of its original."""
+
+    def start(listed: str, before: str) -> int:
+        lines = "server.1=a:1:2\nserver.2={}\nserver.3=c:1:2\n"
+        files = {"/data/quorate_dynamic": lines.format("moved:1:2") + "version=100000001"}
+        files["/data/quorate_given"] = lines.format(before)
+        text = "dataDir=/data\ninitLimit=1\nsyncLimit=1\nreconfigEnabled=true\n" + lines.format(listed)
+        return read(text, "1", **files).ensemble.version
+
+    for listed in ("b:1:2", "moved:1:2", "0.0.0.0:1:2"):
+        assert start(listed, "b:1:2") == 0x100000001
+    for listed in ("copy:1:2", "b:3:4"):
+        with pytest.raises(ConfigError, match=f"server.2 was changed .*`quorate member add 2 .* --peer {listed}`"):
+            start(listed, "b:1:2")
+
+
 # Invalid configurations
 
 
@@ -520,7 +537,6 @@ def test_values_that_apache_reinterprets_warn() -> None:
         "DigestAuthenticationProvider.digestAlg=SHA3-256",
         "metricsProvider.httpsPort=7001",
         "oraclePath=/o",
-        "db.autocreate=false",
     ],
 )
 def test_unsafe_unsupported_keys_are_rejected(line: str) -> None:

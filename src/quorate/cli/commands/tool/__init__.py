@@ -27,6 +27,7 @@ TOOLS: Final = {
     "zookeeper-shell": "zookeeper.shell",
     "zkCli": "zookeeper.cli",
     "zkServer": "zookeeper.server",
+    "zkServer-initialize": "zookeeper.initialize",
 }
 """The module and the function of each tool. The function takes the arguments, and returns the exit status."""
 

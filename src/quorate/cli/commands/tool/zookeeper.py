@@ -1,4 +1,4 @@
-"""``zkServer.sh status``, and the basic commands of ``zkCli.sh`` and ``zookeeper-shell``."""
+"""``zkServer.sh status``, ``zkServer-initialize.sh``, and basic commands of ``zkCli.sh`` and ``zookeeper-shell``."""
 
 import argparse
 import asyncio
@@ -44,6 +44,18 @@ def server(words: Sequence[str]) -> int:
     mode = asyncio.run(query())
     write(f"Mode: {mode}" if mode else "Error contacting service. It is probably not running.")
     return 0 if mode else 1
+
+
+def initialize(words: Sequence[str]) -> int:
+    from quorate.node.maintenance import zookeeper_directory
+
+    parser = Parser("zkServer-initialize.sh")
+    parser.add_argument("--configfile", metavar="ZOO.CFG", help="default: the variables of ZooKeeper's images")
+    parser.add_argument("--myid", type=int, metavar="ID", help="write the file myid")
+    parser.add_argument("--force", action="store_true", help="set existing data aside")
+    arguments = parser.parse_args(words)
+    write(zookeeper_directory.initialize(arguments.configfile, arguments.myid, arguments.force))
+    return 0
 
 
 def cli(words: Sequence[str]) -> int:

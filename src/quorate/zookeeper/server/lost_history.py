@@ -1,0 +1,62 @@
+"""The checks and the remedies for a member whose directories lack a part of its history (docs/decisions/0051)."""
+
+import os
+from shlex import quote
+
+from quorate.consensus import superblock
+from quorate.errors import UsageError
+from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence.recovery import INITIALIZE
+from quorate.zookeeper.persistence.store import Recovered
+from quorate.zookeeper.persistence.superblock import EVERYTHING
+
+_MOUNT = "If a volume is not mounted, stop the member and mount it"
+
+
+def _remedy(config: MemberConfig, lost: int) -> str:
+    if lost == EVERYTHING:
+        marker = quote(os.path.join(config.data_dir, INITIALIZE))
+        return f"{_MOUNT}. To begin with an empty database, stop the member and run `touch {marker}`"
+    file = quote(os.path.join(config.data_dir, superblock.FILE))
+    return f"{_MOUNT}. To accept the loss instead, stop the member and run `rm {file}`"
+
+
+def describe(config: MemberConfig, lost: int) -> str:
+    """Return why a member abstains, and the remedy. ``lost`` is that of ``Recovered``."""
+    if lost == EVERYTHING:
+        state, condition = f"{config.data_dir} has no database, and db.autocreate is false", ""
+    else:
+        state = "this member's history is incomplete"
+        condition = ", or all of them run" + (f" and one of them has zxid {lost:#x}" if lost else "")
+    return (
+        f"{state}: it does not vote until the other members have elected a leader{condition}. {_remedy(config, lost)}"
+    )
+
+
+def check_repairable(config: MemberConfig, recovered: Recovered) -> None:
+    """Raise UsageError if a server that no leader can repair would serve with a part of its data."""
+    if not config.standalone and config.ensemble.voters != (config.my_id,):
+        return
+    has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled  # a removed member still follows
+    if recovered.lost == EVERYTHING:
+        state = "there is no database, and db.autocreate is false"
+    elif recovered.incomplete and has_learners:
+        state = (
+            "the history is incomplete, and no leader can repair it because this member is the only voter. Copy"
+            " version-2 from the member with the highest zxid, if any"
+        )
+    elif recovered.unpaired:
+        state = f"{config.data_log_dir} (dataLogDir) lacks the transactions that were written together with it"
+    else:
+        return
+    raise UsageError(f"{config.data_dir}: {state}. {_remedy(config, recovered.lost)}")
+
+
+def advice(config: MemberConfig) -> str:
+    """Return the remedy for files that a member cannot start with."""
+    if config.standalone or config.ensemble.voters == (config.my_id,):
+        return "If a volume is not mounted or is the wrong one, mount the right one. Otherwise restore a backup"
+    return (
+        "If a volume is not mounted or is the wrong one, mount the right one. Otherwise run"
+        f" `quorate rejoin zookeeper {quote(config.file)}`"
+    )

@@ -1,0 +1,244 @@
+"""Unmounted logs, empty databases and a grown standalone server, in virtual time (decision 51)."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Any, cast
+
+import pytest
+from tests.simulation.zookeeper.test_two_histories import Image, OperatedWorld
+
+from lab.simulation.engine.disk.files import VirtualFiles
+from lab.simulation.zookeeper.world import MemberIncarnation
+from quorate.common.disk import Sync, Write
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.errors import QuorateError
+from quorate.zookeeper.persistence import set_aside
+from quorate.zookeeper.persistence.recovery import INITIALIZE
+from quorate.zookeeper.persistence.txn_log import FOLDER
+
+ALL = (1, 2, 3)
+LOG, DATA = 0, 1
+
+
+class Unchecked:
+    """Takes the place of the checker, which follows one history of one ensemble."""
+
+    def __getattr__(self, name: str) -> Callable[..., bool]:
+        return lambda *arguments: True
+
+
+class VolumeWorld(OperatedWorld):
+    def start_failed(self, incarnation: MemberIncarnation, error: QuorateError) -> None:
+        self.refused[incarnation.sid] = str(error)
+        self.stop(incarnation.sid)
+
+    def volume(self, sid: int, which: int) -> VirtualFiles:
+        return self.disks[sid].files[which]
+
+    def unmount_logs(self, *sids: int) -> dict[int, Image]:
+        images = {sid: self.image(sid) for sid in sids}
+        for sid in sids:
+            self.volume(sid, LOG).wipe()
+        return images
+
+    def mount_log(self, sid: int, image: Image) -> None:
+        vars(self.volume(sid, LOG)).update(deepcopy(image[LOG]))
+
+    def problem(self, sid: int) -> str:
+        member = self.member(sid)
+        return (member and member.problem) or ""
+
+    def waits(self) -> bool:
+        return self.versions() == [-1] * 3 and "mount it" in self.problem(3) and not self.refused
+
+    def kept(self, sid: int) -> list[str]:
+        return [name for name in self.volume(sid, DATA).list("") if name.startswith(set_aside.PREFIX)]
+
+    def alone(self, sid: int, writes: int) -> None:
+        """Run member 1 as a standalone server, and give its volumes to ``sid``."""
+        self.checker, self.members, empty = cast(Any, Unchecked()), (1,), self.image(1)
+        self.run(1)
+        self.write(writes)
+        self.stop(1)
+        self.members, written = ALL, self.image(1)
+        self.mount(1, empty)
+        self.mount(sid, written)
+        self.disks[sid].superblock.files.wipe()  # It names the member.
+
+
+def written(lagging: int = 0, **options: object) -> VolumeWorld:
+    """Return a stopped world with 6 acknowledged writes, of which the member ``lagging`` has 3."""
+    world = VolumeWorld(1, **options)
+    world.run(*ALL)
+    world.write(3)
+    if lagging:
+        world.stop(lagging)
+        world.run()
+    world.write(3)
+    world.stop(*[sid for sid in ALL if sid != lagging])
+    return world
+
+
+@pytest.mark.parametrize(("unmounted", "lagging"), [(ALL, 0), (ALL, 1), ((2, 3), 1)])
+def test_members_without_their_logs_wait_for_them(unmounted: tuple[int, ...], lagging: int) -> None:
+    world = written(lagging)
+    images = world.unmount_logs(*unmounted)
+    for _ in range(2):
+        world.stop(*world.incarnations)
+        world.run(*ALL, duration=20 * SECOND)
+        assert world.waits(), "votes without the logs"
+    for sid, image in images.items():
+        world.stop(sid)
+        world.mount_log(sid, image)
+        world.run(sid, duration=20 * SECOND)
+        assert set(world.versions()) <= {-1, 6}, "serves without the logs"
+    assert (world.versions(), world.refused) == ([6] * 3, {})
+
+
+def test_member_is_complete_again_when_its_log_is_back() -> None:
+    world = written()
+    images = world.unmount_logs(*ALL)
+    world.run(*ALL)
+    world.stop(*ALL)
+    for sid in (1, 2):
+        world.mount_log(sid, images[sid])
+    world.run(1, 2)
+    assert world.versions() == [6, 6, -1], "distrusts an intact log"
+
+
+def test_missing_log_is_noticed_before_the_superblock_names_it() -> None:
+    world = VolumeWorld(1)
+    world.run(*ALL)
+    early = [world.image(sid)[-1] for sid in ALL]
+    world.write(3)
+    world.stop(*ALL)
+    for sid, superblock in zip(ALL, early, strict=True):
+        world.mount(sid, [*world.image(sid)[:-1], superblock])
+    world.unmount_logs(*ALL)
+    world.run(*ALL)
+    assert world.waits(), "votes without the logs"
+
+
+@pytest.mark.parametrize("replaced", [(3,), (2, 3)])
+def test_replaced_log_disks_are_repaired(replaced: tuple[int, ...]) -> None:
+    world = written()
+    world.unmount_logs(*replaced)
+    world.run(*ALL)
+    world.stop(*ALL)
+    world.run(2, 3)
+    assert world.versions() == [-1, 6, 6]
+
+
+def test_log_of_another_member_is_refused() -> None:
+    world = written()
+    world.mount_log(1, world.image(2))
+    world.run(*ALL)
+    assert world.versions() == [-1, 6, 6], "mixes two directories"
+    assert "`quorate rejoin zookeeper zoo.cfg`" in world.refused[1]
+
+
+def test_standalone_server_refuses_to_start_without_its_log() -> None:
+    world = VolumeWorld(1)
+    world.members = (1,)
+    world.run(1)
+    world.write(3)
+    world.stop(1)
+    image = world.unmount_logs(1)[1]
+    world.run(1)
+    assert "mount it" in world.refused[1]
+    world.mount_log(1, image)
+    world.run(1)
+    assert world.versions() == [3]
+
+
+def test_without_autocreate_only_initialized_members_vote() -> None:
+    world = VolumeWorld(1)
+    world.options["autocreate"] = False
+    for _ in range(2):
+        world.run(*ALL)
+        assert world.versions() == [-1] * 3, "votes without a database"
+        assert "`touch initialize`" in world.problem(1)
+        world.stop(*ALL)
+    for sid, which in ((1, LOG), (2, DATA)):
+        world.volume(sid, which).execute(Write(INITIALIZE, 0, [b""]))
+        world.volume(sid, which).execute(Sync(""))
+    world.run(*ALL)
+    world.write(3)
+    assert not any(world.volume(sid, which).exists(INITIALIZE) for sid in ALL for which in (LOG, DATA))
+    world.stop(*ALL)
+    world.wipe(1)
+    world.run(1, 3)
+    assert world.versions() == [-1] * 3, "votes without a database"
+    world.run(2)
+    assert world.versions() == [3] * 3
+
+
+def test_disks_are_replaced_one_at_a_time_and_leave_nothing_aside() -> None:
+    """Each member crashes at some point of its first synchronization, which is by SNAP."""
+    world = written(commit_log=1)
+    world.run(*ALL)
+    for sid, crash_ms in zip(ALL * 2, (6, 8, 10, 12, 15, 20), strict=True):
+        world.stop(sid)
+        world.wipe(sid)
+        world.run()
+        world.run(sid, duration=crash_ms * MILLISECOND)
+        assert world.versions()[sid - 1] in (-1, 6)
+        world.kill(sid, powered=False)
+        world.run(sid)
+        assert world.versions() == [6] * 3
+    assert not any(map(world.kept, ALL))
+
+
+def test_standalone_server_grows_if_it_starts_first() -> None:
+    world = VolumeWorld(1)
+    world.alone(1, 3)
+    world.run(1, 2)
+    world.run(3)
+    assert (world.versions(), world.refused, world.kept(1)) == ([3] * 3, {}, [])
+
+
+@pytest.mark.parametrize(("writes", "of_apache"), [(0, False), (9, False), (9, True)])
+def test_standalone_server_is_not_replaced_by_an_empty_ensemble(writes: int, of_apache: bool) -> None:
+    world = VolumeWorld(1)
+    world.options["terms"] = not of_apache
+    world.alone(1, 3)
+    world.options["terms"] = True
+    world.run(2, 3)
+    if writes:
+        world.write(writes)
+    before = world.data(1)
+    world.run(1)
+    assert world.data(1) == before, "replaces the standalone history"
+    assert "`" not in world.refused[1]
+    assert all("`quorate rejoin zookeeper zoo.cfg`" in world.refused[sid] for sid in world.refused.keys() - {1})
+    world.stop(*world.incarnations)
+    world.rejoin(2)
+    world.rejoin(3)
+    world.run(*ALL)
+    assert world.versions() == [3] * 3
+
+
+def test_two_standalone_servers_are_not_merged() -> None:
+    world = VolumeWorld(1)
+    world.alone(2, 5)
+    world.alone(1, 3)
+    world.run(1, 2)
+    assert world.refused, "merges two standalone histories"
+
+
+@pytest.mark.parametrize("writes", [0, 9])
+def test_history_is_set_aside_if_the_leader_shows_none(writes: int) -> None:
+    """Without terms, the members trust zxids, as under an Apache leader."""
+    world = VolumeWorld(1, terms=False)
+    world.alone(1, 3)
+    before = world.data(1)
+    world.run(2, 3)
+    if writes:
+        world.write(writes)
+    world.run(1)
+    assert world.versions() == [writes] * 3
+    assert world.kept(1), "erases acknowledged transactions"
+    copy = world.volume(1, DATA).durable()
+    (folder,) = world.kept(1)
+    for path in (f"{FOLDER}/snapshot.0", f"{FOLDER}/log.1"):
+        assert copy.read(f"{folder}/{path}").rstrip(b"\0") == before[path].rstrip(b"\0")
