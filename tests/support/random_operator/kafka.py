@@ -78,8 +78,9 @@ class Kafka(Servers):
         self.file(node).write_text("\n".join([*lines, ""]))
 
     def translate(self, command: list[str]) -> list[str]:
+        """Also fill in the cluster's id, which a node with empty directories cannot know."""
         if command[0] == "quorate":
-            return command
+            return [CLUSTER_ID if word == "ID" else word for word in command]
         return java("kafka.tools.StorageTool", *command[1:]) if self._apache else ["quorate", "tool", *command]
 
     def _format(self, node: int, *options: str) -> list[str]:

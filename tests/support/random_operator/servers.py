@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import json
+import re
 import shlex
 import socket
 import subprocess
@@ -18,6 +19,8 @@ from tests.support.random_operator.system import Process, System
 HOST = "127.0.0.1"
 ATTEMPT_S = 1.0
 """The timeout of one read or write. A cluster without a quorum uses it up."""
+_PROBES = re.compile(r"^.*(invalid frame size|request too short).*\n", re.MULTILINE)
+"""What a member logs when ``quorate status`` tries the protocols of other services."""
 _STOP_S = 10.0
 """The time until a member that was told to stop is killed. Apache's last Kafka node waits for a controller."""
 
@@ -173,7 +176,8 @@ class Servers(Driver):
         """Return what a member has logged since its last start."""
         if node not in self._log_starts:
             return ""
-        return self._log(node).read_bytes()[self._log_starts[node] :].decode(errors="replace")
+        text = self._log(node).read_bytes()[self._log_starts[node] :].decode(errors="replace")
+        return _PROBES.sub("", text)
 
     def messages(self, node: int) -> str:
         if not self.running(node):
