@@ -184,24 +184,6 @@ def empty_on_all(service: OperatedService) -> None:
     service.recover()
 
 
-def old_on_one_while_two_run(service: OperatedService) -> None:
-    service.start(2, 3)
-    service.mount(OLD, 1)
-    service.recover()
-
-
-def old_on_one_while_two_are_down(service: OperatedService) -> None:
-    service.mount(OLD, 1)
-    assert service.starts(1)
-    service.recover()
-
-
-def old_on_two_while_one_runs(service: OperatedService) -> None:
-    service.mount(OLD, 1, 2)
-    assert service.starts(3)
-    service.recover(1, 2)
-
-
 def old_on_two_while_one_is_down(service: OperatedService) -> None:
     service.mount(OLD, 1, 2)
     with service.given_up():
@@ -231,13 +213,6 @@ def from_another_cluster(service: OperatedService) -> None:
     service.recover(1)
 
 
-def alone_then_together(service: OperatedService) -> None:
-    for replica in REPLICAS:
-        assert service.starts(replica)
-        service.stop(replica)
-    service.recover()
-
-
 ROWS: dict[str, Callable[[OperatedService], None]] = {
     row.__name__.replace("_", " "): row
     for row in (
@@ -246,13 +221,9 @@ ROWS: dict[str, Callable[[OperatedService], None]] = {
         empty_on_two_while_one_runs,
         empty_on_two_while_one_is_down,
         empty_on_all,
-        old_on_one_while_two_run,
-        old_on_one_while_two_are_down,
-        old_on_two_while_one_runs,
         old_on_two_while_one_is_down,
         swapped,
         from_another_cluster,
-        alone_then_together,
     )
 }
 

@@ -23,7 +23,13 @@ IN_CI = {
     "zookeeper": "unmount 1 log; unmount 2 log; unmount 3 log; start 1; start 2; repair",
     "kafka-static": "unmount 1 second; start 1; wipe 2; repair",
 }
+ROWS = (
+    "restore 1; repair; kill 2; kill 3; restore 1; start 1; repair; restore 1; restore 2; repair; "
+    "kill 1; kill 2; kill 3; start 1; kill 1; start 2; kill 2; start 3; kill 3; repair"
+)
+"""The rows of the matrix with old snapshots while an intact member can connect, and with members that start alone."""
 SEQUENCES = [
+    *[(cluster, ROWS) for cluster in ("store", "consul", "zookeeper", "kafka-static")],
     ("store", "wipe 1; repair; wipe 2; repair; wipe 3; repair"),
     ("store", "copy; readdress 1; readdress 2; readdress 3; repair; edit; repair"),
     ("consul", "copy; grow; shrink 1; wipe 2; wipe 3; repair"),
@@ -35,7 +41,6 @@ SEQUENCES = [
     ("kafka-image", "kill 3; unmount 1; unmount 2; start 1; start 2; write; repair"),
     ("kafka-single", "edit; start 2; start 3; repair"),
 ]
-"""The sequences of known faults."""
 STEPS = 8
 SEQUENCE_S = 90.0
 """The usual duration of a random sequence."""
@@ -62,7 +67,7 @@ def test_short_sequence(cluster: str, tmp_path: Path) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
-def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_long_sequence(cluster: str, sequence: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     with Operator(CLUSTERS[cluster](tmp_path_factory.mktemp("ours"), System())) as operator:
         operator.replay(sequence)
     if cluster in WITH_ORIGINAL:
