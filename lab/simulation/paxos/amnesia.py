@@ -7,10 +7,8 @@ Paxos cannot tolerate that, so the world's invariants are off. These are checked
 - With the right volumes back, all members have the first history, and nothing of the second.
 """
 
-import copy
 from functools import partial
 
-from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.run import Run
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import CONFLICT, World
@@ -20,7 +18,6 @@ from quorate.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_c
 KINDS = ("empty", "old", "one empty")
 """The volumes that the quorum gets. With ``one empty``, the others have old ones."""
 _KEPT, _LOST = b"first history", b"second history"
-_Image = list[dict[str, object]]
 
 
 class Amnesia:
@@ -42,16 +39,16 @@ class Amnesia:
         if not 1 < quorum <= len(others):
             return
         world.probe(f"amnesia: {kind}")
-        old = {sid: self._image(sid) for sid in others}
+        old = {sid: world.image(sid) for sid in others}
         self._write(_KEPT)
         self._wait(3 * DELAY + self._timeout)
         world.forgetful = True
         self._stop_all()
-        current = {sid: self._image(sid) for sid in others}
+        current = {sid: world.image(sid) for sid in others}
         for sid in others:
-            self._mount(sid, old[sid])
+            world.mount(sid, old[sid])
         for sid in {"empty": others, "one empty": others[:1]}.get(kind, ()):
-            for files in self._files(sid):
+            for files in world.volumes(sid):
                 files.wipe()
         for sid in others[:quorum] if kind == "one empty" else others:
             world.start(sid)
@@ -63,7 +60,7 @@ class Amnesia:
             self._meet(intact)
         self._stop_all()
         for sid in others:
-            self._mount(sid, current[sid])
+            world.mount(sid, current[sid])
         self._check_first_history(sids)
 
     def _meet(self, intact: int) -> None:
@@ -115,16 +112,3 @@ class Amnesia:
             for sid in list(self._world.incarnations):
                 self._world.kill(sid, powered=True)
             self._wait(self._timeout + 1)
-
-    # ---- volumes
-
-    def _files(self, sid: int) -> list[VirtualFiles]:
-        volumes = self._world.disks[sid]
-        return [*volumes.files, volumes.superblock.files]
-
-    def _image(self, sid: int) -> _Image:
-        return copy.deepcopy([vars(files) for files in self._files(sid)])
-
-    def _mount(self, sid: int, image: _Image) -> None:
-        for files, state in zip(self._files(sid), image, strict=True):
-            vars(files).update(state)

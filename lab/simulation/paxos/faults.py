@@ -14,9 +14,11 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos import byzantine
 from lab.simulation.paxos.byzantine import REPLAY_BUFFER_SIZE
 from lab.simulation.paxos.lease_workload import TTL_MAX
-from lab.simulation.paxos.world import AcceptorPromises, World
+from lab.simulation.paxos.world import AcceptorPromises, Image, World
+from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
 from quorate.consensus.paxos.peer import PaxosOutput
 
@@ -32,6 +34,8 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
+        self._images: dict[int, list[Image]] = {sid: [] for sid in world.sids}
+        """The contents of ``World.unmounted``."""
         self._read_stream = RandomStream(world.seed, "spies")
 
     def _inject(self, kind: str, arguments: list[Any]) -> None:
@@ -317,6 +321,45 @@ class Nemesis(nemesis.Nemesis):
             world.enter(
                 leader, host.remove_member, sid, timeout, lambda error: world.probe(f"removed: {error is None}")
             )
+
+    def _draw_swap_disk(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1 << 20), stream.between(0, 1), stream.between(0, 2), self._downtime(stream)]
+
+    def _swap_disk(self, which: int, old: int, cut: int, down: int) -> None:
+        """Give a member a new disk that is formatted for a joiner, or with ``old`` the disk that it had before.
+
+        The operator waits until all other members are admitted. With ``cut``, the leader is killed (1) or paused (2)
+        at the same moment, so that the others must elect one.
+        """
+        world = self._world
+        leader = world.leader()
+        host = world.host(leader)
+        if host is None or host.group.peer.changing or len(host.group.peer.members) == 1:
+            return
+        members = host.group.peer.members
+        waiting = [member.sid for member in members if member.journal != world.promises[member.sid].journal]
+        sid = waiting[0] if waiting else members[which % len(members)].sid
+        if len(waiting) > 1:
+            return
+        world.kill(sid, powered=False)
+        world.on_next_start.pop(sid, None)
+        images, unmounted = self._images[sid], world.unmounted[sid]
+        images.append(world.image(sid))
+        unmounted.append(world.promises[sid])
+        if old and len(images) > 1:
+            world.probe("old disk returns")
+            world.mount(sid, images.pop(-2))
+            world.promises[sid] = unmounted.pop(-2)
+        else:
+            world.probe("disk replaced")
+            for files in world.volumes(sid):
+                files.wipe()
+            for operation in (Write(JOINING, 0, [b""]), Sync(JOINING), Sync("")):
+                world.volumes(sid)[0].execute(operation)
+            world.promises[sid] = AcceptorPromises()
+        world.scheduler.after(self._options["delay"], world.start, sid)
+        if cut and leader != sid:
+            (self._crash if cut == 1 else self._pause)(leader, down)
 
     def _draw_hand_over(self, stream: RandomStream) -> list[int]:
         return [stream.between(0, 1 << 20)]

@@ -26,6 +26,7 @@ FAULTS: Final = (
     "forgetful_voter",
     "failing_read",
     "liar",
+    "swap_disk",
 )
 
 

@@ -79,11 +79,15 @@ class Run(run.Run[World]):
     def _quorum(self) -> tuple[int, ...]:
         """Return a minimal set of members that can make progress.
 
-        The result is () if the membership may have changed, or if one of them may never have received a log. Such a
-        member is indistinguishable from one that has lost its disk, so it needs all the others.
+        The result is () if the membership may have changed, or if one of them may have no vote yet. Its admission
+        needs a quorum of the others.
         """
         world = self.world
-        if len(world.started) != len(world.first) or world.probes.get("fault: members"):
+        if (
+            len(world.started) != len(world.first)
+            or world.probes.get("fault: members")
+            or any(world.unmounted.values())
+        ):
             return ()
         size = len(world.first)
         accept = self.options["accept_quorum"] or size // 2 + 1
@@ -142,7 +146,9 @@ class Run(run.Run[World]):
         if host is None:
             return f"{sid}: down"
         group = host.group
-        return f"{sid}: leader {group.leader} applied {group.applied} of {group.peer.acceptor.log.last}"
+        return (
+            f"{sid}: leader {group.leader} applied {group.applied} of {group.peer.acceptor.log.last} ({host.problem})"
+        )
 
     def _check_history(self) -> None:
         self.world.check_no_absurd_state()

@@ -1,14 +1,16 @@
 """The members of a Paxos run, their incarnations, and the invariants that are checked at every step.
 
 - All members apply the same entry at each index.
-- An entry is durable on a phase-2 quorum when it is first applied.
+- An entry is durable on a phase-2 quorum of admitted journals when it is first applied.
 - A ballot has one leader, and no member starts to lead while another one has a lease.
 - No member accepts in a ballot below the one that it promised.
 - A restarted member has everything that it promised, and every chosen entry that it had.
+- A member whose disk was replaced is ready only when it has applied the chosen entries of the other disk.
 - A restored snapshot has the state of its index.
 - A read shows everything that any member had applied when the read was requested.
 """
 
+import copy
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -28,7 +30,7 @@ from lab.simulation.paxos.trace_format import paxos_formatters
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group, Limits
 from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.consensus.paxos.members import PEER, Members, PaxosMember
 from quorate.consensus.paxos.messages import Accepted, AdoptLog, Message, Promise, round_of
 from quorate.consensus.paxos.peer import PaxosOutput
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
@@ -42,6 +44,8 @@ ENTRIES_MAX = 1000
 """The maximum number of unchosen entries in a log at the end of a run."""
 SentMessage = tuple[int, Message]
 """(recipient, message)."""
+Image = list[dict[str, object]]
+"""A copy of a member's volumes."""
 SPARE_MEMBERS = 4
 """The number of members that can be added during a run."""
 CONFLICT = "stopped by another history"
@@ -52,6 +56,8 @@ class AcceptorPromises:
     """The state that a member has announced, and must recover after a restart."""
 
     def __init__(self) -> None:
+        self.journal = 0
+        """The id of the journal that holds this state."""
         self.promised = 0
         self.accepted = (0, 0)
         """The (ballot, index) of the latest Accepted."""
@@ -142,6 +148,7 @@ class HostIncarnation:
             settings,
             self._service,
             lambda reason: world.stopped(self, reason),
+            self._check_readiness,
             superblock_disk=world.disks[self.sid].superblock,
         )
         if not world.forgetful:
@@ -149,6 +156,14 @@ class HostIncarnation:
             _Observer(self, host.group)
         self.host = host
         host.start()
+
+    def _check_readiness(self) -> None:
+        world, host = self.world, self.host
+        forgotten = max([promises.chosen for promises in world.unmounted[self.sid]], default=0)
+        if host is not None and host.ready and not world.forgetful and host.group.applied < forgotten:
+            world.report_violation(
+                f"readiness: member {self.sid} is ready at {host.group.applied}, but its other disk had {forgotten}"
+            )
 
     def _service(self, env: Any, replica: LogReplica) -> CheckedService:
         service = KvService(env, replica, self.world.options["history"], _noop)
@@ -180,7 +195,7 @@ class HostIncarnation:
                 world.report_violation(
                     f"durability: member {self.sid} recovers an entry at {index} that was not chosen"
                 )
-        promises.acceptor = acceptor
+        promises.acceptor, promises.journal = acceptor, group.peer.announced[self.sid].journal
         # Durable entries stay durable. Recovered entries beyond them may be only in the page cache.
         promises.durable = min(promises.durable, acceptor.log.last)
 
@@ -259,6 +274,8 @@ class World(Cluster[HostIncarnation, SuperblockVolumes]):
         """The highest index that any member has applied."""
         self.leaders: dict[int, int] = {}
         self.promises = {sid: AcceptorPromises() for sid in self.sids}
+        self.unmounted: dict[int, list[AcceptorPromises]] = {sid: [] for sid in self.sids}
+        """The state on each member's other disks."""
         self.snipers: dict[int, Callable[[PaxosOutput, AcceptorPromises], None]] = {}
         """For each member, a callback that sees its next writes and messages, to inject a fault at that moment."""
         self.recently_sent: dict[int, deque[SentMessage]] = {}
@@ -290,6 +307,18 @@ class World(Cluster[HostIncarnation, SuperblockVolumes]):
 
     def member(self, sid: int) -> PaxosMember:
         return PaxosMember(sid, {PEER: f"10.0.0.{sid}:{PORT}"})
+
+    # ---- volumes
+
+    def volumes(self, sid: int) -> list[VirtualFiles]:
+        return [*self.disks[sid].files, self.disks[sid].superblock.files]
+
+    def image(self, sid: int) -> Image:
+        return copy.deepcopy([vars(files) for files in self.volumes(sid)])
+
+    def mount(self, sid: int, image: Image) -> None:
+        for files, state in zip(self.volumes(sid), image, strict=True):
+            vars(files).update(state)
 
     # ---- incarnations
 
@@ -367,29 +396,33 @@ class World(Cluster[HostIncarnation, SuperblockVolumes]):
             return
         chosen = self.chosen
         sids = host.group.peer.acceptor.log.sids
-        holders: set[int] = set()
-        for other, promises in self.promises.items():
+        holders: set[tuple[int, int]] = set()
+        for other, promises in self._disks():
             if promises.holds(index, payload):
-                holders.add(other)
+                holders.add((other, promises.journal))
                 if all(promises.holds(at, chosen[at]) for at in range(promises.chosen + 1, index) if at in chosen):
                     promises.chosen = max(promises.chosen, index)
         quorums = host.group.peer.settings.quorums
         if all(
-            len(holders.intersection(members)) < quorums(len(members))[1]
-            for members in chain([sids], self._members_since(index))
+            sum((member.sid, member.journal) in holders for member in members) < quorums(len(members))[1]
+            for members in chain([host.group.peer.members], self._members_since(index))
         ):
-            raise InvariantError(
-                f"durability: member {sid} applies {index}, which {sorted(holders)} of {sids} have on disk"
-            )
+            names = sorted(one for one, _ in holders)
+            raise InvariantError(f"durability: member {sid} applies {index}, which {names} of {sids} have on disk")
 
-    def _members_since(self, index: int) -> Iterator[tuple[int, ...]]:
+    def _disks(self) -> Iterator[tuple[int, AcceptorPromises]]:
+        for sid, promises in self.promises.items():
+            for one in (promises, *self.unmounted[sid]):
+                yield sid, one
+
+    def _members_since(self, index: int) -> Iterator[Members]:
         """Yield every membership in any member's log since the entry before ``index``. One of them chose the entry."""
-        for promises in self.promises.values():
+        for _, promises in self._disks():
             acceptor = promises.acceptor
             if acceptor is not None:
                 log = acceptor.log
                 for at in range(max(index - 1, log.base), log.last + 1):
-                    yield tuple([member.sid for member in log.members_of(at)])
+                    yield log.members_of(at)
 
     def role(self, sid: int, leader: int, leading: bool) -> None:
         host = self.host(sid)
@@ -450,7 +483,7 @@ class World(Cluster[HostIncarnation, SuperblockVolumes]):
                     )
 
     def converged(self, sids: tuple[int, ...]) -> bool:
-        """Return whether there is a leader, and its members among ``sids`` have applied the whole log."""
+        """Return whether there is a leader, and its members among ``sids`` are ready and have applied the whole log."""
         leader = self.host(self.leader())
         if leader is None:
             return False
@@ -459,7 +492,7 @@ class World(Cluster[HostIncarnation, SuperblockVolumes]):
             if sid not in sids:
                 continue
             host = self.host(sid)
-            if host is None or host.group.applied != leader.group.applied or log.last != log.decided:
+            if host is None or not host.ready or host.group.applied != leader.group.applied or log.last != log.decided:
                 return False
         return True
 

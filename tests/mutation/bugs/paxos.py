@@ -11,15 +11,16 @@ from lab.simulation.paxos.run import SIMULATION
 from quorate.common.disk import Disk, Done, Sync
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.contract import Outbox
+from quorate.consensus.paxos import admission, readiness, snapshots, validation
 from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos import peer as peers
-from quorate.consensus.paxos import snapshots, validation
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.leader import PaxosLeader
 from quorate.consensus.paxos.links import Links
+from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
@@ -60,6 +61,7 @@ _quorums = PaxosSettings.quorums
 _choose = PaxosLeader._choose
 _once = KvStateMachine._once
 _confirm = PaxosLeader._confirm
+_assign_votes = PaxosLeader._assign_votes
 
 
 def _skip_validation(message: Message, sender: int, own: int, bounds: object) -> Entries:
@@ -209,8 +211,8 @@ def _settled_at_once(self: Journal, done: Done) -> None:
     done(None)
 
 
-def _own_members(self: PaxosLeader, first: int, entries: Any) -> tuple[int, ...]:
-    return self._acceptor.log.sids
+def _own_members(self: PaxosLeader, first: int, entries: Any) -> Members:
+    return self._acceptor.log.members
 
 
 def _hand_over_keeping_the_lease(self: PaxosLeader) -> None:
@@ -270,8 +272,18 @@ def _unreadable_is_empty(self: journals._Reader, disk: Disk, path: str, shown: s
         self._data, self.size, self._number = b"", 0, number
 
 
-def _empty_members_count(self: PaxosSettings, size: int, voters: int, empty: int) -> bool:
-    return voters >= self.quorums(size)[0]
+def _always(*arguments: Any) -> bool:
+    return True
+
+
+def _all_followers_vote(self: PaxosLeader) -> None:
+    _assign_votes(self)
+    for follower in self._followers.values():
+        follower.votes = True
+
+
+def _ready_with_a_leader(group: Group, *arguments: Any) -> str | None:
+    return None if group.leader else "there is no leader"
 
 
 def _same_term_id(self: Host, ballot: int, voters: tuple[int, ...]) -> bytes:
@@ -530,8 +542,20 @@ BUGS: Final = Catalog(
     _bug(
         "empty-members-count",
         "A member that has lost its disk completes a quorum.",
-        Patch(PaxosSettings, "may_elect", _empty_members_count),
+        Patch(admission, "may_vote", _always),
         options={**_THREE, "amnesia": "one empty"},
+    ),
+    _bug(
+        "joiners-accept",
+        "A member with a new disk counts in phase 2 before it is admitted.",
+        Patch(PaxosLeader, "_assign_votes", _all_followers_vote),
+        faults=("swap_disk",),
+    ),
+    _bug(
+        "ready-without-the-state",
+        "A member with a new disk is ready as soon as it knows a leader.",
+        Patch(readiness, "problem", _ready_with_a_leader),
+        faults=("swap_disk",),
     ),
 )
 

@@ -5,6 +5,7 @@ The core, without I/O:
 - ``messages``: messages between members, disk writes, and events for the service;
 - ``log``: a member's entries, and the index up to which they are chosen;
 - ``acceptor``: promises, accepted entries, and the responses to a proposer;
+- ``admission``: which members have a vote;
 - ``leader``: phase 1, the phase 2 pipeline, choosing entries, and reads;
 - ``peer``: one member (acceptor, leader, elections and timeouts), which implements ``consensus.contract``.
 

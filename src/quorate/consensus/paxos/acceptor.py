@@ -42,6 +42,8 @@ class Acceptor:
         """The ballot in which the whole log was accepted."""
         self.has_adopted = False
         """Whether a leader has checked the log since this member started."""
+        self.catch_up_to = 0
+        """The decided index in the first heartbeat behind the entries that the leader had to resend, or 0 before it."""
         self.bound_until = 0
         """The end of the lease. Until then, only the proposer of ``bound_to`` gets a promise."""
         self.bound_to = 0
@@ -102,7 +104,7 @@ class Acceptor:
             first, entries = first + skipped, entries[skipped:]
         self.log.replace(first, entries)
         self.accepted = self.promised = self._synced = ballot
-        self.has_adopted = True
+        self.has_adopted, self.catch_up_to = True, 0
         token = self._outbox.token()
         self.writes.append(AdoptLog(ballot, first, entries, token))
         return token
@@ -152,7 +154,7 @@ class Acceptor:
     def disconnected(self, sid: int) -> None:
         """Stop following the log of ``sid`` until its next AcceptSync. A snapshot download may come first."""
         if sid == proposer_of(self._synced):
-            self._synced = 0
+            self._synced = self.catch_up_to = 0
 
     # ---- snapshots
 
@@ -170,7 +172,7 @@ class Acceptor:
         ballot, every phase-1 quorum contains a member that accepted that ballot, so this log is not adopted.
         """
         self.log.install(base, base_members, base_terms)
-        self._synced = 0
+        self._synced = self.catch_up_to = 0
         token = self._outbox.token()
         self.writes.append(Install(base, token))
         return token
@@ -186,6 +188,7 @@ class Acceptor:
         if ballot == self._synced:
             if decided > self.log.last:
                 raise RemoteProtocolError(f"entries up to {decided} are chosen, but only {self.log.last} were sent")
+            self.catch_up_to = self.catch_up_to or decided
             self.learn(decided)
 
     def learn(self, decided: int) -> None:

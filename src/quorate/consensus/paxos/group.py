@@ -82,12 +82,6 @@ class GroupHost(Protocol):
     @property
     def snapshot_disk(self) -> Disk: ...
 
-    def resolve(self, member: PaxosMember) -> PaxosMember:
-        """Return a stored member with the addresses at which it is reached now."""
-
-    def name_of(self, sid: int) -> str:
-        """Return the name of a member in messages."""
-
     def schedule(self) -> None:
         """Schedule a drain."""
 
@@ -124,8 +118,6 @@ class Group:
         self._limits = limits
         self._folder = folder
         self._leading = False
-        self._waiting_for: tuple[int, ...] = ()
-        """The value of ``PaxosPeer.waiting_for`` that was last logged."""
         self._unapplied: deque[PaxosEntry] = deque()
         """The chosen entries after ``applied``. There are none while the service knows that it leads."""
         self._apply_budget = 0
@@ -154,6 +146,10 @@ class Group:
     @property
     def leading(self) -> bool:
         return self._leading and self.peer.leading
+
+    @property
+    def downloading(self) -> bool:
+        return self._download is not None
 
     @property
     def history(self) -> TermHistory:
@@ -501,7 +497,7 @@ class Group:
                 self._reconfiguration.renew(now, timeout, callback)
             else:
                 callback(QuorateError("another membership change is in progress"))
-        elif existing is not None and adding and existing.addresses != member.addresses:
+        elif existing is not None and adding and not member.addresses.items() <= existing.addresses.items():
             callback(UsageError(f"member {member.sid} already exists, with the addresses {format_addresses(existing)}"))
         elif (existing is not None) == adding:
             callback(None)
@@ -531,7 +527,7 @@ class Group:
             if (sid in log_.sids) == reconfiguration.adding and log_.members_at <= log_.decided:
                 self._end_reconfiguration(None)
             return
-        if not peer.leading:
+        if not peer.leading or peer.changing:
             return
         now = self._owner.env.now()
         if reconfiguration.adding:
@@ -544,8 +540,7 @@ class Group:
         else:
             after = tuple(member for member in peer.members if member.sid != sid)
         try:
-            # A member that joins knows only the addresses in the log.
-            peer.change_members(tuple(map(self._owner.resolve, after)))
+            peer.change_members(after)
         except QuorateError as error:
             self._end_reconfiguration(error)
             return
@@ -573,9 +568,6 @@ class Group:
 
     def tick(self, now: int, timeout: int) -> None:
         """Advance the time. A snapshot chunk is requested again after ``timeout`` nanoseconds."""
-        if self.peer.waiting_for != self._waiting_for:
-            self._waiting_for = self.peer.waiting_for
-            self._log_wait()
         self.peer.tick(now)
         if self._holds.expire(now, timeout):
             self._trim(self._kept_after(self._snapshot))
@@ -584,11 +576,3 @@ class Group:
             download.request()
         if self._reconfiguration is not None:
             self._owner.schedule()
-
-    def _log_wait(self) -> None:
-        if missing := ", ".join(map(self._owner.name_of, self._waiting_for)):
-            log.log(
-                logging.WARNING if self.peer.acceptor.accepted else logging.INFO,
-                "waiting for %s, because a member with an empty log cannot know what it has acknowledged",
-                missing,
-            )

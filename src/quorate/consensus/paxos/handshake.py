@@ -26,7 +26,7 @@ from struct import Struct
 from quorate.errors import RemoteProtocolError
 
 MAGIC = b"QPAX"
-VERSION = 4
+VERSION = 5
 NONCE_SIZE = 32
 PROCESS_SIZE = 8
 """The number of random bytes that are the same in all handshakes of a process."""

@@ -5,7 +5,8 @@ runs once for all events, with one write and one fsync of the journal, one frame
 flush of the service.
 
 Each connection begins with the member's history. Members whose histories are in conflict exchange nothing else,
-and one of them may have to stop (docs/decisions/0045).
+and one of them may have to stop (docs/decisions/0045). Its announcement follows (``admission``), and the members that
+it knows, so that one that has missed a change of addresses finds the leader.
 """
 
 import logging
@@ -14,16 +15,17 @@ from hashlib import blake2b
 from random import Random
 
 from quorate.common.address import is_host_port, split_host_port
-from quorate.common.disk import Disk
+from quorate.common.disk import Disk, Sync
+from quorate.common.disk import Write as FileWrite
 from quorate.common.environment import Environment
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
-from quorate.consensus.paxos import snapshots, validation, wire
+from quorate.consensus.paxos import admission, members, readiness, snapshots, validation, wire
 from quorate.consensus.paxos.group import Group, Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
-from quorate.consensus.paxos.members import PEER, Members, PaxosMember
+from quorate.consensus.paxos.members import DIRECTORY, PEER, Members, PaxosMember
 from quorate.consensus.paxos.message_format import describe
 from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, StoreDecided, Write
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
@@ -34,7 +36,7 @@ from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.superblock import DELAY, Superblock
 from quorate.consensus.terms import Term, TermHistory, Terms
-from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
 log = logging.getLogger(__name__)
 
@@ -44,8 +46,9 @@ _FRAME_BYTES = 128 << 10
 """A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
 """The number of journal segments above which a snapshot is taken to release the oldest one."""
-_GRACE_TIMEOUTS = 10
-"""The number of election timeouts for which a new group waits for all its members."""
+_WAIT_TIMEOUTS = 4
+"""The number of election timeouts after which a member logs why it is not ready."""
+_INDEX_SIZE = 8
 
 
 class HostSettings:
@@ -72,16 +75,18 @@ class HostSettings:
         keys: Keys = no_key,
         override_addresses: bool = False,
         directory: str = "",
+        joining: bool = False,
         adopts_best_log: bool = False,
         rejoin: str = "quorate rejoin",
         recover: str = "",
+        add: str = "Add it to the cluster, or stop it",
     ) -> None:
         """Create the settings.
 
         Args:
             sid: This member's id.
-            members: The initial members of the group. If this member is not listed, it is to be added later, and it
-                dials the listed members.
+            members: The founders of the group. Once there is a log, they only help to find it. This member announces
+                its own entry. If it is not listed, it is a joiner.
             listen: The (host, port) for connections from other members.
             cluster: The cluster's name. Members compare its hash in the handshake.
             accept_quorum: The size of phase-2 quorums, or 0 for majorities.
@@ -96,11 +101,13 @@ class HostSettings:
             preallocate: The step in bytes by which journal files grow; 0 disables preallocation.
             folder: The prefix of file names in messages.
             keys: The cluster keys with which members authenticate each other.
-            override_addresses: If true, the addresses in ``members`` replace those in snapshots and in the log.
+            override_addresses: If true, the addresses in ``members`` are dialled instead of those in the log.
             directory: The id of this member's directory, or empty if it has none.
+            joining: If true, this member is a joiner even without the file ``JOINING``.
             adopts_best_log: If true, members that have lost their logs vote in an election in which all take part.
             rejoin: The command that sets a member's history aside, for messages.
             recover: A sentence that tells the operator what to do if most members have lost their logs.
+            add: A sentence that tells the operator how to add this member.
         """
         self.sid = sid
         self.members = tuple(members)
@@ -116,35 +123,43 @@ class HostSettings:
         self.eager_first = eager_first
         self.keys = keys
         self.directory = directory
+        self.joining = joining
         self.adopts_best_log = adopts_best_log
         self.rejoin = rejoin
         self.recover = recover
+        self.add = add
+        self.rules = f"the cluster name {cluster!r} and accept_quorum {accept_quorum}"
         self.limits = limits or Limits()
         self.segment = segment
         self.preallocate = preallocate
         self.folder = folder and folder.rstrip("/") + "/"
 
     def resolve(self, member: PaxosMember) -> PaxosMember:
-        """Return a stored member with the addresses at which it is reached now.
-
-        A member that was added with more details than ``members`` has, such as Kafka's directory id, is not replaced.
-        """
+        """Return a stored member with the addresses at which it is reached now."""
         listed = self._overrides.get(member.sid)
-        return listed if listed is not None and member.addresses.keys() <= listed.addresses.keys() else member
+        if listed is None:
+            return member
+        overrides = {name: address for name, address in listed.addresses.items() if name != DIRECTORY}
+        return PaxosMember(member.sid, member.addresses | overrides, member.journal, member.rules)
 
-    def core_settings(self) -> PaxosSettings:
-        sids = tuple(member.sid for member in self.members)
+    def announcement(self, journal: int) -> PaxosMember:
+        """Return what this member says about itself, if its journal has the id ``journal``."""
+        addresses = next((member.addresses for member in self.members if member.sid == self.sid), {})
+        directory = {DIRECTORY: self.directory} if self.directory else {}
+        return PaxosMember(self.sid, addresses | directory, journal, self.rules)
+
+    def core_settings(self, founder: bool) -> PaxosSettings:
         return PaxosSettings(
             self.sid,
-            sids if self.sid in sids else (),
-            accept_quorum=self.accept_quorum if self.sid in sids else 0,
+            tuple(member.sid for member in self.members if founder),
+            accept_quorum=self.accept_quorum,
             heartbeat=self.heartbeat,
             election_timeout=self.election_timeout,
             lease=self.lease,
             clock_error=self.clock_error,
             eager=self.eager,
             eager_first=self.eager_first,
-            grace=_GRACE_TIMEOUTS * self.election_timeout,
+            adopts_best_log=self.adopts_best_log,
         )
 
 
@@ -177,11 +192,12 @@ class Host(Driver):
             settings: The settings of this member.
             factory: Creates the empty service.
             failed: Called with the reason when this member must stop.
-            role_changed: Called when the leader changes or becomes unknown.
+            role_changed: Called when the leader, the members or ``ready`` change.
             superblock_disk: The disk for the journal's superblock, by default ``snapshot_disk``.
         """
         super().__init__(env, failed)
-        self.role_changed = role_changed
+        self._role_changed = role_changed
+        self._was_ready = False
         self.snapshot_disk = snapshot_disk
         self.settings = settings
         self._cleaned = self._written(lambda: None)
@@ -194,6 +210,11 @@ class Host(Driver):
         """True if the decided index is not in the journal yet. It goes with the next write, or at ``_store_at``."""
         self._store_at = NEVER
         self._addresses: dict[int, tuple[str, int]] = {}
+        self._hints: dict[int, tuple[int, Members]] = {}
+        """The decided index and the configuration that each connected member has reported."""
+        self._journal_disk = journal_disk
+        self._wait: tuple[str | None, int] = (None, NEVER)
+        """The last problem, and the time at which it is to be logged."""
         self._changes = ChangeRouter(self.send_item)
         self._membership: tuple[int, bool] | None = None
         """The membership when the addresses were last refreshed."""
@@ -216,7 +237,10 @@ class Host(Driver):
         settings, disk = self.settings, self.snapshot_disk
         group = Group(self, settings.limits, settings.folder)
         group.service = factory(self.env, group)
-        index, members, terms = self._restore(group)
+        index, configured, terms = self._restore(group)
+        joining = settings.joining or journal_disk.exists(JOINING)
+        founder = not joining and any(member.sid == settings.sid for member in settings.members)
+        self.journal.id = found.id or admission.journal_id(int.from_bytes(self.env.secret(7)), founder)
         if index < found.base:
             raise CorruptionError(
                 settings.folder + snapshots.FOLDER,
@@ -232,7 +256,7 @@ class Host(Driver):
             journal_disk.submit(snapshots.sync(index), self._cleaned)
             self.journal.write([Install(index, 0)], self._cleaned)
         group.peer = PaxosPeer(
-            settings.core_settings(),
+            settings.core_settings(founder and not index and not entries),
             self.env.now(),
             Random(self.env.random.getrandbits(64)),
             promised=found.promised,
@@ -240,11 +264,18 @@ class Host(Driver):
             entries=entries,
             decided=found.decided,
             base=index,
-            members=members or (settings.members if settings.core_settings().members else ()),
+            members=configured or (tuple(sorted(settings.members, key=lambda one: one.sid)) if founder else ()),
             terms=terms,
             new_term=self._new_term,
+            own=settings.announcement(self.journal.id),
         )
-        group.peer.rejoins = journal_disk.exists(JOINING)
+        group.peer.joining = joining
+        for member in group.peer.members:
+            if member.journal and member.rules != settings.rules:
+                raise UsageError(
+                    f"{settings.folder}{snapshots.FOLDER}: the log was made with {member.rules}, but the configuration"
+                    f" has {settings.rules}. These cannot change: set them back, or mount the right volume"
+                )
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
 
@@ -302,9 +333,23 @@ class Host(Driver):
     @property
     def problem(self) -> str | None:
         """The reason why this member is not ready, with the remedy, or None."""
-        if not self.group.leader:
-            return "there is no leader. Start the other members, and check the network between them"
-        return None if self.group.peer.acceptor.has_adopted else "it is catching up with the leader. Wait for that"
+        return readiness.problem(self.group, self.name_of, self.settings.add, self.settings.recover)
+
+    def role_changed(self) -> None:
+        self._was_ready = self.ready
+        self._role_changed()
+
+    def _watch_readiness(self) -> None:
+        if self.ready != self._was_ready and not self._stopped:
+            self.role_changed()
+
+    def _log_wait(self, now: int) -> None:
+        problem, (before, due) = self.problem, self._wait
+        if problem != before:
+            self._wait = problem, now + _WAIT_TIMEOUTS * self.settings.election_timeout
+        elif problem is not None and due != NEVER and now >= due:
+            self._wait = problem, NEVER
+            log.log(logging.WARNING if self.group.peer.without_vote() else logging.INFO, "not ready: %s", problem)
 
     # ---- the drain
 
@@ -322,6 +367,11 @@ class Host(Driver):
         group.handle(found.events)
         if group.membership() != self._membership:
             self._refresh_addresses()
+            for sid in list(self._connected):
+                self._send_addresses(sid)
+            self.role_changed()
+        elif not self._was_ready:
+            self._watch_readiness()
 
     def _write(self, writes: Sequence[Write]) -> None:
         """Write the core's ``writes`` to the journal, followed by the decided index if that has changed."""
@@ -372,6 +422,8 @@ class Host(Driver):
         if self._store_at != NEVER and now >= self._store_at and not self._stopped:
             self._write([])
         self.group.tick(now, 4 * self.settings.election_timeout)
+        self._watch_readiness()
+        self._log_wait(now)
         self.schedule()
 
     # ---- links
@@ -383,6 +435,8 @@ class Host(Driver):
     def link_up(self, sid: int) -> None:
         self._connected[sid] = None
         self._send_history(sid)
+        self.send_item(sid, wire.ANNOUNCEMENT, [members.pack([self.group.peer.announced[self.settings.sid]])])
+        self._send_addresses(sid)
         self.group.peer.tick(self.env.now())
         self.group.peer.connected(sid)
         self.group.reconnected(sid)
@@ -393,9 +447,11 @@ class Host(Driver):
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)
         self.conflicts.pop(sid, None)
+        self._hints.pop(sid, None)
         self._changes.lost(sid)
         self.group.peer.tick(self.env.now())
         self.group.peer.disconnected(sid)
+        self._watch_readiness()
         self.schedule()
 
     def received(self, sid: int, frame: bytes) -> None:
@@ -422,8 +478,17 @@ class Host(Driver):
             elif kind == wire.CHANGED:
                 self._changes.handle_response(sid, body)
             elif kind == wire.HISTORY:
-                if self.in_conflict(sid, TermHistory.unpack(body)):
+                history = TermHistory.unpack(body)
+                if self.in_conflict(sid, history):
                     return
+                if history.terms or history.end:
+                    self._join(sid)
+            elif kind == wire.ANNOUNCEMENT:
+                self._announced(sid, body)
+            elif kind == wire.ADDRESSES:
+                self._hints[sid] = int.from_bytes(body[:_INDEX_SIZE]), members.unpack(body[_INDEX_SIZE:])
+                self._join(sid)
+                self._refresh_addresses()
             else:
                 message = wire.unpack(kind, body)
                 group.check(validation.check(message, sid, self.settings.sid, bounds))
@@ -465,17 +530,42 @@ class Host(Driver):
 
     # ---- membership
 
-    def resolve(self, member: PaxosMember) -> PaxosMember:
-        return self.settings.resolve(member)
+    def _join(self, sid: int) -> None:
+        """Become a joiner for good if this member has no log, because member ``sid`` has one."""
+        peer = self.group.peer
+        if not peer.joining and not peer.acceptor.log.last:
+            log.info("joining the cluster of %s", self.name_of(sid))
+            peer.join()
+            self._unstored = True
+            self._write([])  # It stores the journal's id, which stays that of a founder.
+            self._journal_disk.submit([FileWrite(JOINING, 0, [b""]), Sync(JOINING), Sync("")], self._cleaned)
+            self.schedule()
+
+    def _announced(self, sid: int, body: bytes) -> None:
+        member = members.unpack_announcement(body, sid)
+        if member.rules != self.settings.rules:
+            raise RemoteProtocolError(f"{self.name_of(sid)} has {member.rules}, expected {self.settings.rules}")
+        self.group.peer.announce(member)
+        self.schedule()
+
+    def _send_addresses(self, sid: int) -> None:
+        entries = self.group.peer.acceptor.log
+        if entries.decided:
+            index = entries.decided.to_bytes(_INDEX_SIZE)
+            self.send_item(sid, wire.ADDRESSES, [index, members.pack(entries.members_of(entries.decided))])
 
     def _refresh_addresses(self) -> None:
-        known: dict[int, PaxosMember] = {}
-        if self.settings.sid not in [member.sid for member in self.settings.members]:
-            known.update((member.sid, member) for member in self.settings.members)
         group = self.group
         self._membership = group.membership()
         entries = group.peer.acceptor.log
-        for member in (*entries.members_of(entries.decided), *group.peer.members):
+        index, hinted = max(self._hints.values(), key=lambda hint: hint[0], default=(0, ()))
+        known: dict[int, PaxosMember] = {}
+        for member in (
+            *(() if self.settings.sid in entries.sids else self.settings.members),
+            *entries.members_of(entries.decided),
+            *entries.members,
+            *(hinted if index > entries.decided else ()),
+        ):
             known[member.sid] = member
         learner = group.learner()
         if learner is not None:

@@ -14,7 +14,8 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
     APPEND   first, entries
     INSTALL  index: a snapshot covers all entries up to it
     DECIDED  index: the entries up to it are chosen
-    STATE    promised, accepted, base, last, decided: the result of all earlier segments; each segment starts with it
+    STATE    promised, accepted, base, last, decided: the result of all earlier segments; and the journal's id.
+             Each segment starts with it
 
 A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once a
 snapshot covers the entries in it (up to ``last`` in the next segment's STATE).
@@ -50,7 +51,7 @@ from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, U
 
 FOLDER = "journal"
 MAGIC = b"QUORJRNL"
-VERSION = 3
+VERSION = 4
 HEADER = Struct(">8sII")
 """The magic, the version, and the segment's number."""
 RECORD = Struct(">IBIII")
@@ -61,7 +62,7 @@ _END = b"\xff"
 _KIND_AT = 4
 _KINDS = re.compile(rb"[\x01-\x07]")
 _QQI = Struct(">QQI")
-_STATE = Struct(">QQQQQ")
+_STATE = Struct(">QQQQQQ")
 _DURABLE_END = Struct(">IQ")
 
 PROMISE, ADOPT, PART, APPEND, INSTALL, STATE, DECIDED = range(1, 8)
@@ -75,9 +76,10 @@ _MARGIN = 4096
 class GroupLog:
     """The recovered log: the entries after ``start``. A snapshot covers the first ``base - start``."""
 
-    __slots__ = ("accepted", "base", "decided", "entries", "parts", "promised", "start")
+    __slots__ = ("accepted", "base", "decided", "entries", "id", "parts", "promised", "start")
 
     def __init__(self) -> None:
+        self.id = 0
         self.promised = 0
         self.accepted = 0
         self.base = 0
@@ -141,6 +143,8 @@ class Journal:
     """
 
     def __init__(self, disk: Disk, *, segment: int = 64 << 20, preallocate: int = 16 << 20, folder: str = "") -> None:
+        self.id = 0
+        """The journal's id (``admission``). The owner sets it if ``recover`` finds none. The first write stores it."""
         self._disk = disk
         self._segment_size = segment
         self._preallocate = preallocate
@@ -275,7 +279,9 @@ class Journal:
             number = self._segments[-1].number + 1
         self._segments.append(_Segment(number))
         header = HEADER.pack(MAGIC, VERSION, number)
-        body = _STATE.pack(position.promised, position.accepted, position.base, position.last, position.decided)
+        body = _STATE.pack(
+            position.promised, position.accepted, position.base, position.last, position.decided, self.id
+        )
         self._record(STATE, [body], pieces)
         self._offset = len(header)
         self._allocated = self._durable = 0
@@ -363,7 +369,7 @@ class Journal:
                 self._folder + path_of(numbers[0]), 0, f"entries {log.base + 1} to {log.start} are missing"
             )
         log.install(log.base)
-        self._position = _Position(log)
+        self.id, self._position = log.id, _Position(log)
         if self._segments and self._segments[-1].number != numbers[-1]:
             # The first write reuses the number of the removed segment.
             self._offset = 0
@@ -439,10 +445,10 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
             (index,) = _Q.unpack(body)
             log.install(index)
         elif kind == STATE:
-            state = _STATE.unpack(body)
+            *state, log.id = _STATE.unpack(body)
             if begins:
                 log.promised, log.accepted, log.base, log.start, log.decided = state
-            elif state != (log.promised, log.accepted, log.base, log.last, log.decided):
+            elif state != [log.promised, log.accepted, log.base, log.last, log.decided]:
                 raise CorruptionError(shown, offset, "the STATE record does not match the earlier segments")
         else:
             raise CorruptionError(shown, offset, f"a record of unknown kind {kind}")

@@ -17,8 +17,10 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 
 from quorate.consensus.contract import Outbox
+from quorate.consensus.paxos import admission
 from quorate.consensus.paxos.acceptor import Acceptor
-from quorate.consensus.paxos.members import unpack
+from quorate.consensus.paxos.admission import Announced
+from quorate.consensus.paxos.members import Members, PaxosMember, pack, unpack
 from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
@@ -59,15 +61,20 @@ class _Follower:
     """The leader's view of one follower.
 
     ``accepted`` is the index that is durable there in our ballot. ``heard`` is the number of the latest heartbeat that
-    it replied to. ``synced`` is true once it was sent our log; it then also receives new proposals.
+    it replied to. ``synced`` is true once it was sent our log; it then also receives new proposals. ``votes`` is true
+    if it counts in quorums. ``since`` is the number of our last heartbeat before its promise, and ``target`` our last
+    index then.
     """
 
-    __slots__ = ("accepted", "heard", "synced")
+    __slots__ = ("accepted", "heard", "since", "synced", "target", "votes")
 
-    def __init__(self) -> None:
+    def __init__(self, since: int, target: int) -> None:
         self.accepted = 0
         self.heard = 0
         self.synced = False
+        self.votes = False
+        self.since = since
+        self.target = target
 
 
 class PaxosLeader:
@@ -84,6 +91,7 @@ class PaxosLeader:
         learners: Iterable[int] = (),
         released: int = 0,
         *,
+        announced: Announced,
         awaited: tuple[int, ...] = (),
         new_term: NewTerm = no_term,
     ) -> None:
@@ -92,6 +100,9 @@ class PaxosLeader:
         ``learners`` receive the log although they are not members yet. Phase 1 needs the promises of the ``awaited``
         members even if the others are a quorum.
         """
+        self._announcements = announced
+        self.unrecorded = False
+        """True if the configuration may differ from what a follower has announced."""
         self._awaited = awaited
         self._new_term = new_term
         self.ballot = ballot
@@ -140,7 +151,7 @@ class PaxosLeader:
         """The time at which a quorum last confirmed our leadership."""
         self._reads: deque[tuple[int, Hashable, int]] = deque()
         """The waiting reads, as (heartbeat to be confirmed, key, index)."""
-        for sid in (*acceptor.log.sids, *learners):
+        for sid in (*acceptor.log.sids, *learners, *announced):
             if sid not in self.prepared:
                 self.prepare(sid)
 
@@ -197,16 +208,17 @@ class PaxosLeader:
             continues = not differ(best.previous, log.term_before(first))
         else:
             adopted = acceptor.accepted, log.last
-        sids = self._members_with(first, entries)
+        members = self._members_with(first, entries)
+        sids = [member.sid for member in members]
         if self._settings.sid not in sids:
             self.preempted = True
             return
         for sid in sids:
             if sid not in self.prepared:
                 self.prepare(sid)
-        voters = [sid for sid in self._promises if sid in sids]
-        empty = sum([not self._promises[sid].accepted for sid in voters]) + (not acceptor.accepted)
-        if not self._settings.may_elect(len(sids), 1 + len(voters), empty):
+        settings, announced = self._settings, self._announcements
+        voters = admission.electorate(settings, members, announced, self._promises, adopted[0], adopted[1])
+        if settings.sid not in voters or len(voters) < settings.quorums(len(sids))[0]:
             return
         if any(sid not in self._promises for sid in self._awaited):
             return
@@ -218,22 +230,26 @@ class PaxosLeader:
         self.established = True
         self._adopted = adopted
         self.confirmed_at = now
-        term = self._new_term(self.ballot, tuple(sorted([self._settings.sid, *voters])))
-        token = acceptor.adopt(self.ballot, first, (*entries, PaxosEntry(Kind.NOOP, term)))
+        compared = [sid for sid in sids if sid == settings.sid or sid in self._promises]
+        own = [PaxosEntry(Kind.NOOP, self._new_term(self.ballot, tuple(sorted(compared))))]
+        recorded = pack([admission.updated(one, announced) if one.sid in voters else one for one in members])
+        if announced and recorded != pack(members):
+            own.append(PaxosEntry(Kind.MEMBERS, recorded))
+        token = acceptor.adopt(self.ballot, first, (*entries, *own))
         self._first = log.last
         self._unsynced.append((token, log.last))
         for sid, promise in self._promises.items():
             self._synchronise(sid, promise)
 
-    def _members_with(self, first: int, entries: Entries) -> tuple[int, ...]:
-        """Return the sids of the members that the log would have with ``entries`` from ``first`` on."""
+    def _members_with(self, first: int, entries: Entries) -> Members:
+        """Return the members that the log would have with ``entries`` from ``first`` on."""
         log = self._acceptor.log
         # A snapshot that was installed during phase 1 covers the promised entries up to its base.
         kept = max(first - 1, log.base)
         for entry in reversed(entries[kept + 1 - first :]):
             if entry.kind == Kind.MEMBERS:
-                return tuple([member.sid for member in unpack(entry.payload)])
-        return log.sids if log.members_at <= kept else tuple([member.sid for member in log.members_of(kept)])
+                return unpack(entry.payload)
+        return log.members_of(kept)
 
     def _synchronise(self, sid: int, promise: Promise) -> None:
         log = self._acceptor.log
@@ -244,15 +260,14 @@ class PaxosLeader:
             first = max(min(promise.last, last), promise.decided) + 1
         else:
             first = promise.decided + 1
-        follower = self._followers[sid] = _Follower()
+        follower = self._followers[sid] = _Follower(self._number, log.last)
+        self._assign_votes()
         if first <= log.base:
             self._outbox.send(sid, Behind(self.ballot, log.base))
             return
         follower.synced = True
         # The AcceptSync must have the whole adopted log. Later entries may follow as if they were proposed only now.
-        # An empty member counts in elections after it, so it must get back all that it may have acknowledged.
-        forgotten = log.decided if not promise.accepted and sid in log.sids else 0
-        last = self._chunk_end(max(first, self._first, forgotten))
+        last = self._chunk_end(max(first, self._first))
         entries, previous = log.between(first, last), log.term_before(first)
         self._outbox.send(sid, AcceptSync(self.ballot, first, entries, min(log.decided, last), previous))
         while last < log.last:
@@ -299,9 +314,10 @@ class PaxosLeader:
                 self._outbox.send(sid, message)
         if entries:
             self._queue = []
-            known = log.sids
+            known = log.members
             self._unsynced.append((acceptor.append(entries), log.last))
-            if log.sids != known:
+            if log.members is not known:
+                self._assign_votes()
                 for sid in log.sids:
                     if sid not in self.prepared:
                         self.prepare(sid)
@@ -341,7 +357,7 @@ class PaxosLeader:
         """Choose all entries that a phase-2 quorum has accepted in this ballot."""
         followers, own = self._followers, self._settings.sid
         sids = self._acceptor.log.sids
-        held = [followers[sid].accepted for sid in sids if sid in followers]
+        held = [followers[sid].accepted for sid in sids if sid in followers and followers[sid].votes]
         if own in sids:
             held.append(self._durable)
         held.sort(reverse=True)
@@ -374,7 +390,7 @@ class PaxosLeader:
     def _confirm(self, now: int) -> None:
         followers, own = self._followers, self._settings.sid
         sids = self._acceptor.log.sids
-        heard = [followers[sid].heard for sid in sids if sid in followers]
+        heard = [followers[sid].heard for sid in sids if sid in followers and followers[sid].votes]
         if own in sids:
             heard.append(self._number)
         heard.sort(reverse=True)
@@ -421,6 +437,42 @@ class PaxosLeader:
         self._reads.clear()
 
     # ---- membership
+
+    def _assign_votes(self) -> None:
+        for record in self._acceptor.log.members:
+            follower = self._followers.get(record.sid)
+            if follower is not None:
+                follower.votes = admission.is_recorded(record, self._announcements)
+        self.unrecorded = bool(self._announcements)
+
+    @property
+    def can_choose(self) -> bool:
+        """Whether a phase-2 quorum follows the log."""
+        sids, followers = self._acceptor.log.sids, self._followers
+        following = [sid for sid in sids if sid in followers and followers[sid].votes and followers[sid].accepted]
+        return len(following) + (self._settings.sid in sids) >= self._settings.quorums(len(sids))[1]
+
+    def record_announcements(self) -> None:
+        """Propose the next entry that admits a follower or records its addresses, if one is due."""
+        log, announced = self._acceptor.log, self._announcements
+        if not self.ready or self.transfer_target or log.members_at > log.decided or self.changing:
+            return
+        self.unrecorded = False
+        for record in log.members:
+            follower, wanted = self._followers.get(record.sid), admission.updated(record, announced)
+            if follower is None or (follower.votes and wanted == record):
+                continue
+            self.unrecorded = True
+            if not follower.votes and not self._may_admit(follower):
+                continue
+            if record.journal != admission.REVOKED and not admission.may_vote(record, announced):
+                wanted = PaxosMember(record.sid, record.addresses, admission.REVOKED, record.rules)
+            self.propose(PaxosEntry(Kind.MEMBERS, pack([wanted if one is record else one for one in log.members])))
+            return
+
+    def _may_admit(self, follower: _Follower) -> bool:
+        """Return whether a follower has the log, and the others have confirmed this leader since it connected."""
+        return follower.accepted >= follower.target and self._confirmed > follower.since
 
     def hand_over(self, sid: int) -> None:
         """Transfer the leadership to member ``sid`` once it has our whole log. Propose no commands until then."""

@@ -210,8 +210,8 @@ class Links:
         self._eager = eager
         self._keys = keys
         self._process = b""
-        self._processes: dict[int, dict[bytes, int]] = {}
-        """The time at which each process of each member first connected."""
+        self._rivals: dict[int, dict[bytes, tuple[int, int]]] = {}
+        """The processes that claimed a connected member's sid: when each first did, and until when it is refused."""
         self._warnings: dict[tuple[str, str], int] = {}
         """The time at which each (host, message) was logged."""
         self._addresses: dict[int, tuple[str, int]] = {}
@@ -359,12 +359,8 @@ class Links:
         if link.dialled:
             self._dialling.discard(sid)
         before = self._links.get(sid)
-        if before is not None and self._is_duplicate(link, before):
+        if self._is_duplicate(link, before):
             if link.connection is not None:
-                self.warn(
-                    link.connection.peer[0],
-                    f"another process also claims to be member {sid}: expected a unique node.id for each",
-                )
                 link.connection.abort()
             return
         if before is not None and before.dialled != link.dialled and link.dialled != (self._sid > sid):
@@ -387,16 +383,26 @@ class Links:
         self._links[sid] = link
         self.receiver.link_up(sid)
 
-    def _is_duplicate(self, link: _Link, before: _Link) -> bool:
-        """Return whether two live processes claim the same sid.
+    def _is_duplicate(self, link: _Link, before: _Link | None) -> bool:
+        """Return whether another process holds the sid that ``link`` claims.
 
-        After a normal restart, the old process is silent once the new one has connected.
+        After a restart, the old connection soon closes or times out. If it stays alive, the new process is a copy. That
+        is then refused for a while, so that it cannot slip in when the member reconnects.
         """
-        known = self._processes.setdefault(link.sid, {})
-        since = known.setdefault(link.process, self.env.now())
-        if len(known) > _PROCESSES_MAX:
-            del known[next(iter(known))]
-        return link.process != before.process and before.heard_at > since + self._idle
+        now, rivals = self.env.now(), self._rivals.setdefault(link.sid, {})
+        since, until = rivals.get(link.process, (now, now))
+        if before is None or before.process == link.process:
+            return now < until
+        if before.heard_at > since + self._idle and link.connection is not None:
+            until = now + _TIMEOUT_FACTOR_MAX * self._idle
+            self.warn(
+                link.connection.peer[0],
+                f"another process also claims to be member {link.sid}: expected a unique node.id for each",
+            )
+        rivals[link.process] = since, until
+        if len(rivals) > _PROCESSES_MAX:
+            del rivals[next(iter(rivals))]
+        return True
 
     def down(self, link: _Link, dialled: int, reason: str) -> None:
         self._open.pop(link, None)

@@ -19,16 +19,23 @@ PEER = "peer"
 """The name of the address on which a member listens for other members."""
 DIRECTORY = "directory"
 """The name of the id of a member's directory. It is missing until the member has connected to a leader."""
+_JOURNAL, _RULES = "@journal", "@rules"
 MEMBERS_MAX = 31
 ADDRESSES_MAX = 1024
 
 
 class PaxosMember:
-    """A member. ``addresses`` maps names (``peer``, ``client``, ...) to "host:port"; the core does not use them."""
+    """A member. ``addresses`` maps names (``peer``, ``client``, ...) to "host:port", and has the ``directory``.
 
-    def __init__(self, sid: int, addresses: dict[str, str]) -> None:
+    ``journal`` is the id of the journal that has the member's vote (``admission``), or 0. ``rules`` describes the
+    settings that all members must share for good. Members compare without these two.
+    """
+
+    def __init__(self, sid: int, addresses: dict[str, str], journal: int = 0, rules: str = "") -> None:
         self.sid = sid
         self.addresses = addresses
+        self.journal = journal
+        self.rules = rules
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PaxosMember) and other.sid == self.sid and other.addresses == self.addresses
@@ -53,7 +60,10 @@ def pack(members: Iterable[PaxosMember]) -> bytes:
         raise UsageError(f"{len(ordered)} members: expected at most {MEMBERS_MAX}")
     pieces = [_COUNT.pack(len(ordered))]
     for member in ordered:
-        text = "\n".join(f"{name}={address}" for name, address in sorted(member.addresses.items())).encode()
+        fields = sorted(member.addresses.items())
+        if member.journal:
+            fields += [(_JOURNAL, f"{member.journal:x}"), (_RULES, member.rules)]
+        text = "\n".join(f"{name}={value}" for name, value in fields).encode()
         if len(text) > ADDRESSES_MAX:
             raise UsageError(
                 f"member {member.sid}: its addresses take {len(text)} bytes, expected at most {ADDRESSES_MAX}"
@@ -72,6 +82,16 @@ def check(payload: bytes) -> None:
             raise RemoteProtocolError(f"{member}: expected a {PEER} address, host:port")
 
 
+def unpack_announcement(payload: bytes, sid: int) -> PaxosMember:
+    """Decode what member ``sid`` says about itself. Raises RemoteProtocolError."""
+    found = unpack(payload)
+    if [member.sid for member in found] != [sid] or len(payload) > ADDRESSES_MAX or not found[0].journal:
+        raise RemoteProtocolError(f"invalid announcement of {len(payload)} bytes: expected the record of member {sid}")
+    if PEER in found[0].addresses:
+        check(payload)
+    return found[0]
+
+
 def unpack(payload: bytes) -> Members:
     """Decode a member list. Raises RemoteProtocolError."""
     found: list[PaxosMember] = []
@@ -84,7 +104,8 @@ def unpack(payload: bytes) -> Members:
             text = payload[at : at + length].decode()
             at += length
             addresses = dict(line.split("=", 1) for line in text.split("\n")) if text else {}
-            found.append(PaxosMember(sid, addresses))
+            journal, rules = int(addresses.pop(_JOURNAL, "0"), 16), addresses.pop(_RULES, "")
+            found.append(PaxosMember(sid, addresses, journal, rules))
     except (ValueError, OverflowError) as error:
         raise RemoteProtocolError(f"malformed member list: {error}") from None
     except struct.error as error:

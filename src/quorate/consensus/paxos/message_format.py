@@ -14,8 +14,6 @@ def describe(message: Message) -> str:
     """Return a message's name and fields, such as ``Accept ballot 2.1, index 7..8, decided 6``."""
     fields = dict(sorted(vars(message).items()))
     fields.pop("previous", None)
-    if fields.get("empty") is False:
-        del fields["empty"]
     parts = []
     if isinstance(message, Accept | AcceptSync | Promise):
         del fields["first"], fields["entries"]

@@ -77,14 +77,10 @@ class Probe(Record):
 
 
 class ProbeReply(Record):
-    """The reply to a Probe.
+    """The reply to a Probe. ``promised`` is the greatest ballot that the sender has promised."""
 
-    ``promised`` is the greatest ballot that the sender has promised. ``empty`` is true if it has never accepted one.
-    """
-
-    def __init__(self, ballot: int, granted: bool, promised: int, empty: bool = False) -> None:
+    def __init__(self, ballot: int, granted: bool, promised: int) -> None:
         self.ballot = ballot
-        self.empty = empty
         self.granted = granted
         self.promised = promised
 

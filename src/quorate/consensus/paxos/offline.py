@@ -14,7 +14,7 @@ from quorate.errors import CorruptionError
 def read(disk: Disk, found: GroupLog, restorer: Restorer, folder: str) -> tuple[TermHistory, Members, list[bytes]]:
     """Feed the newest snapshot, if there is one, to ``restorer``.
 
-    Return the history up to the last entry, the snapshot's members, and the commands logged after the snapshot.
+    Return the history up to the last entry, the members after it, and the commands logged after the snapshot.
     ``folder`` is the prefix of file names in messages. Raises CorruptionError, StorageError or UsageError.
     """
     available = snapshots.indices(disk)
@@ -30,6 +30,6 @@ def read(disk: Disk, found: GroupLog, restorer: Restorer, folder: str) -> tuple[
         raise CorruptionError(
             folder + snapshots.FOLDER, 0, f"no snapshot covers the trimmed entries up to {found.base}"
         )
-    log = Log(found.entries[index - found.start :], base=index, base_terms=terms)
+    log = Log(found.entries[index - found.start :], base=index, base_members=members, base_terms=terms)
     commands = [entry.payload for entry in log.after(index) if entry.kind == Kind.COMMAND]
-    return TermHistory(log.terms, log.last), members, commands
+    return TermHistory(log.terms, log.last), log.members, commands

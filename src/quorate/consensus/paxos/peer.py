@@ -12,9 +12,8 @@ On a machine that is short of CPU, live members can be silent for longer than th
 elections. So the timeout adapts: it doubles when a suspected member sends a message on the same connection, and halves
 after a stable period. A process that dies closes its connections, so it is replaced as quickly as before.
 
-A disk that was replaced or rolled back shows only at a start. So a member that has adopted no log since its start
-waits for more than a quorum (docs/decisions/0045): for all members during one election timeout, and for all connected
-ones during ``grace``. A member without any log waits for all members during ``grace``, and then for the connected ones.
+A disk that was replaced or rolled back shows only at a start. So the first election after a start waits one election
+timeout for all members, and includes all connected ones (docs/decisions/0045). ``admission`` says who has a vote.
 """
 
 from collections.abc import Hashable, Sequence
@@ -22,6 +21,7 @@ from random import Random
 
 from quorate.common.environment import next_multiple
 from quorate.consensus.contract import NEVER, Outbox
+from quorate.consensus.paxos import admission
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.leader import NewTerm, PaxosLeader, no_term
 from quorate.consensus.paxos.log import Log
@@ -103,6 +103,7 @@ class PaxosPeer:
         members: Members = (),
         terms: Terms = (),
         new_term: NewTerm = no_term,
+        own: PaxosMember | None = None,
     ) -> None:
         """Create the core from the recovered state.
 
@@ -118,6 +119,7 @@ class PaxosPeer:
             members: The configuration at ``base``. The default is the members in ``settings``, without addresses.
             terms: The terms up to ``base``.
             new_term: Names each term of this member as the leader.
+            own: What this member announces. Without it, members are trusted never to lose their logs.
         """
         self.settings = settings
         self.outbox: Outbox[Message] = Outbox()
@@ -129,10 +131,11 @@ class PaxosPeer:
         self.leader: PaxosLeader | None = None
         self.following = 0
         """The ballot of the leader that this member follows, or 0 after an election timeout."""
-        self.waiting_for: tuple[int, ...] = ()
-        """The missing members, if a quorum elects no leader because some of it have no log."""
-        self.rejoins = False
-        """If true, this member waits for all members for as long as it is empty."""
+        self.announced: dict[int, PaxosMember] = {} if own is None else {own.sid: own}
+        """What this member and the connected ones say about themselves."""
+        self.joining = False
+        """True if the cluster is known to exist, so that this member helps to begin none."""
+        self._first_election = own is not None
         self._new_term = new_term
         self._started_at = now
         self._random = random
@@ -143,8 +146,6 @@ class PaxosPeer:
         self._probe = 0
         """The ballot of our current probe, or 0."""
         self._grants: set[int] = set()
-        self._empty: set[int] = set()
-        """The members that have granted the probe, and have no log."""
         self._deadline = 0
         self._election_timeout = settings.election_timeout
         """The current, adapted election timeout."""
@@ -235,6 +236,28 @@ class PaxosPeer:
         """Return whether there is a connection to member ``sid``."""
         return sid in self._reachable
 
+    @property
+    def changing(self) -> bool:
+        """Whether a new configuration is proposed, but not chosen yet."""
+        log = self.acceptor.log
+        return log.members_at > log.decided or (self.leader is not None and self.leader.changing)
+
+    def without_vote(self) -> list[int]:
+        """Return the members that are known to wait for their admission."""
+        return [member.sid for member in self.members if not admission.may_vote(member, self.announced)]
+
+    def announce(self, member: PaxosMember) -> None:
+        """Report what a member says about itself, before its first message. One that is not listed is a learner."""
+        self.announced[member.sid] = member
+        if self.leader is not None and member.sid not in self.acceptor.log.sids:
+            self.leader.prepare(member.sid)
+
+    def join(self) -> None:
+        """Report that the cluster exists, although this member has no log."""
+        self.joining, self._probe = True, 0
+        if self.leader is not None:
+            self._step_down()
+
     def change_members(self, members: Members) -> None:
         """Propose a new configuration that adds or removes one member.
 
@@ -246,7 +269,7 @@ class PaxosPeer:
         leader, log = self.leader, self.acceptor.log
         if leader is None or not self.leading:
             raise LocalProtocolError("cannot change the membership: this member is not the leader")
-        if log.members_at > log.decided or leader.changing:
+        if self.changing:
             raise QuorateError("another membership change is in progress")
         before, after = {member.sid for member in log.members}, {member.sid for member in members}
         if len(before ^ after) != 1 or len(after) != len(members):
@@ -260,13 +283,14 @@ class PaxosPeer:
                 f"with phase-2 quorums of {self.settings.accept_quorum} a group of {len(before)} cannot become one "
                 f"of {len(after)} safely"
             )
-        silent = sorted(after - self._reachable - {self.settings.sid})
+        silent = sorted(after - self._reachable.difference(self.without_vote()) - {self.settings.sid})
         if len(after) - len(silent) < max(self.settings.quorums(len(after))):
             raise UsageError(
-                f"members {sorted(after)} would have no quorum, because there is no connection with {silent}: start "
-                "or remove these first"
+                f"members {sorted(after)} would have no quorum, because there is no connection with {silent}, or they "
+                "are still catching up: start or remove these first"
             )
-        leader.propose(PaxosEntry(Kind.MEMBERS, pack(members)))
+        recorded = [one if one.sid in before else admission.updated(one, self.announced) for one in members]
+        leader.propose(PaxosEntry(Kind.MEMBERS, pack(recorded)))
 
     def hand_over(self, sid: int) -> None:
         """Transfer the leadership to member ``sid``.
@@ -279,6 +303,8 @@ class PaxosPeer:
             raise UsageError(
                 f"member {sid} cannot take over from {self.settings.sid}: the members are {self.acceptor.log.sids}"
             )
+        if sid in self.without_vote():
+            raise UsageError(f"member {sid} cannot take over from {self.settings.sid}: it is still catching up")
         self.leader.hand_over(sid)
         self._transfer_deadline = self._now + self.settings.election_timeout
         self.acceptor.events.append(LeaderChange(self.settings.sid, self.leader.ballot, False))
@@ -322,6 +348,8 @@ class PaxosPeer:
             and self.acceptor.log.sids != (settings.sid,)
         ):
             self._suspected = {sid for sid in self.acceptor.log.sids if sid in self._reachable}
+            self._suspected.difference_update(self.without_vote())
+            self._first_election = False  # A connected member whose disk hangs must not prevent every election.
             self._step_down()
         else:
             if leader.transfer_target and now >= self._transfer_deadline:
@@ -332,6 +360,8 @@ class PaxosPeer:
     def drain(self) -> PaxosOutput:
         leader, acceptor = self.leader, self.acceptor
         if leader is not None and leader.established:
+            if leader.unrecorded:
+                leader.record_announcements()
             leader.flush()
             if leader.wants_heartbeat:
                 self._send_heartbeats(leader)
@@ -355,6 +385,7 @@ class PaxosPeer:
 
     def disconnected(self, sid: int) -> None:
         self._reachable.discard(sid)
+        self.announced.pop(sid, None)
         self._suspected.discard(sid)
         self._grants.discard(sid)
         self.outbox.forget(sid)
@@ -392,43 +423,39 @@ class PaxosPeer:
             self.following = 0
             self._fail_reads()
             self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
-        if self.settings.sid not in self.acceptor.log.sids:
+        if self.settings.sid not in self._electorate(self._reachable) or (self.joining and not self.acceptor.log.last):
             self._reset_election_timer(self._now)
             return
         self._probe = ballot_of(self._round + 1, self.settings.sid)
-        self._grants, self._empty = set(), set()
+        self._grants = set()
         for sid in self.acceptor.log.sids:
             if sid != self.settings.sid:
                 self.outbox.send(sid, Probe(self._probe))
         self._reset_election_timer(self._now)
         self._count_grants()
 
+    def _electorate(self, present: set[int]) -> list[int]:
+        acceptor, log = self.acceptor, self.acceptor.log
+        return admission.electorate(self.settings, log.members, self.announced, present, acceptor.accepted, log.last)
+
     def _count_grants(self) -> None:
-        acceptor, settings = self.acceptor, self.settings
-        sids = acceptor.log.sids
-        voters = self._grants.intersection(sids)
-        if not self._probe or 1 + len(voters) < settings.quorums(len(sids))[0]:
+        if not self._probe or len(self._electorate(self._grants)) < self.settings.quorums(len(self.members))[0]:
             return
-        empty = len(voters & self._empty) + (not acceptor.accepted)
         awaited = self._awaited()
-        if settings.may_elect(len(sids), 1 + len(voters), empty) and voters.issuperset(awaited):
-            if acceptor.may_promise(self._now, self._probe):
-                self._prepare(self._probe, awaited=awaited)
-        elif empty and self._now - self._started_at >= settings.election_timeout:
-            self.waiting_for = tuple([sid for sid in sids if sid != settings.sid and sid not in self._reachable])
+        if self._grants.issuperset(awaited) and self.acceptor.may_promise(self._now, self._probe):
+            self._prepare(self._probe, awaited=awaited)
 
     def _awaited(self) -> tuple[int, ...]:
         """Return the other members that must take part in an election, beyond a quorum."""
-        acceptor, settings = self.acceptor, self.settings
-        accepted, age = acceptor.accepted, self._now - self._started_at
-        if not settings.grace or acceptor.has_adopted or (accepted and age >= settings.grace):
+        first = self._first_election and not self.acceptor.has_adopted
+        if not first and set(self.without_vote()).isdisjoint(self._electorate(self._reachable)):
             return ()
-        everyone = age < settings.election_timeout if accepted else self.rejoins or age < settings.grace
-        return tuple([sid for sid in acceptor.log.sids if sid != settings.sid and (everyone or sid in self._reachable)])
+        everyone = first and self._now - self._started_at < self.settings.election_timeout
+        others = [sid for sid in self.acceptor.log.sids if sid != self.settings.sid]
+        return tuple([sid for sid in others if everyone or sid in self._reachable])
 
     def _prepare(self, ballot: int, released: int = 0, awaited: tuple[int, ...] = ()) -> None:
         self._probe = 0
-        self.waiting_for = ()
         self.following = 0
         self._fail_reads()
         self._round = round_of(ballot)
@@ -442,6 +469,7 @@ class PaxosPeer:
             token,
             self.learners,
             released,
+            announced=self.announced,
             awaited=awaited,
             new_term=self._new_term,
         )
@@ -481,7 +509,6 @@ class PaxosPeer:
     def _follow(self, ballot: int) -> None:
         """Follow the proposer of ``ballot``, which is the leader or about to be."""
         self._probe = 0
-        self.waiting_for = ()
         self._round = max(self._round, round_of(ballot))
         if self.leader is not None:
             self._step_down()
@@ -550,18 +577,12 @@ class PaxosPeer:
             self._round = max(self._round, round_of(message.promised))
             if message.granted and message.ballot == self._probe:
                 self._grants.add(sender)
-                if message.empty:
-                    self._empty.add(sender)
                 self._count_grants()
         else:
             self._receive_nack(sender, message)
 
     def _begins_another_history(self, prepare: Prepare) -> bool:
-        """Return whether a promise could begin an empty history without the member that this one is to rejoin."""
-        acceptor = self.acceptor
-        if not self.rejoins or acceptor.accepted or prepare.accepted:
-            return False
-        return any(sid != self.settings.sid and sid not in self._reachable for sid in acceptor.log.sids)
+        return self.joining and not prepare.last and not self.acceptor.log.last
 
     def _note_leader_message(self, sender: int, ballot: int) -> None:
         if ballot == self.acceptor.promised and proposer_of(ballot) == sender:
@@ -580,10 +601,10 @@ class PaxosPeer:
 
     def _probed(self, sender: int, probe: Probe) -> None:
         quiet = self.leader is None and self._now - self._heard_at >= self._election_timeout
-        acceptor, wary = self.acceptor, self.settings.grace > 0
+        acceptor = self.acceptor
         # A proposer that has lost its disk may ask for a ballot that it has used before.
         granted = quiet and acceptor.may_promise(self._now, probe.ballot) and probe.ballot != acceptor.promised
-        self.outbox.send(sender, ProbeReply(probe.ballot, granted, acceptor.promised, wary and not acceptor.accepted))
+        self.outbox.send(sender, ProbeReply(probe.ballot, granted, acceptor.promised))
 
     def _on_read_request(self, sender: int, request: ReadRequest) -> None:
         if self.leader is None:

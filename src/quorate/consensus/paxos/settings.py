@@ -40,7 +40,7 @@ class PaxosSettings:
         clock_error: int = 1000,
         eager: bool = False,
         eager_first: bool = False,
-        grace: int = 0,
+        adopts_best_log: bool = False,
     ) -> None:
         """Validate and store the settings.
 
@@ -56,8 +56,7 @@ class PaxosSettings:
             eager: If true, connection events also start elections: when the group starts, and when the leader's process
                 dies and so closes its connections.
             eager_first: If true, they start at least the first election, in which no earlier leader must be waited for.
-            grace: How long a new group waits for all its members. With 0, members are trusted never to lose their
-                logs, and any quorum elects a leader at any time.
+            adopts_best_log: If true, members that have lost their logs vote in an election in which all take part.
 
         Raises:
             UsageError: A sid or the quorum size is invalid, or the lease is longer than the election timeout.
@@ -72,10 +71,10 @@ class PaxosSettings:
         self.clock_error = clock_error
         self.eager = eager
         self.eager_first = eager_first
-        self.grace = grace
+        self.adopts_best_log = adopts_best_log
         if len(set(members)) != size or not all(0 < member <= SID_MAX for member in (sid, *members)):
             raise UsageError(f"member {sid} of {members}: expected different numbers from 1 to {SID_MAX}")
-        if accept_quorum and not 0 < accept_quorum <= size:
+        if members and accept_quorum and not 0 < accept_quorum <= size:
             raise UsageError(f"a phase-2 quorum of {accept_quorum} among {size} members: expected 1 to {size}")
         if lease > election_timeout:
             raise UsageError(f"a lease of {lease} ns is longer than the election timeout of {election_timeout} ns")
@@ -92,15 +91,6 @@ class PaxosSettings:
             return size - accept + 1, accept
         majority = size // 2 + 1
         return majority, majority
-
-    def may_elect(self, size: int, voters: int, empty: int) -> bool:
-        """Return whether ``voters`` of ``size`` members are enough for phase 1, if ``empty`` of them have no log.
-
-        Such a member may have lost entries that were chosen with its vote. It counts only if no other member can have
-        them, because all take part, or if no voter has a log, as in a new group.
-        """
-        counted = voters if not self.grace or voters in (size, empty) else voters - empty
-        return counted >= self.quorums(size)[0]
 
     def may_change(self, before: int, after: int) -> bool:
         """Return whether quorums of ``before`` and ``after`` members intersect, so that a one-step change is safe."""

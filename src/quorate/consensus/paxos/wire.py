@@ -46,7 +46,7 @@ _BQQ: Final = Struct(">QQQ")
 _BQQQQ: Final = Struct(">QQQQQ")
 _SYNC: Final = Struct(">QQQQ")
 _PROMISE: Final = Struct(">QQQQQQ")
-_GRANT: Final = Struct(">Q?Q?")
+_GRANT: Final = Struct(">Q?Q")
 _READ_REPLY: Final = Struct(">Qq")
 
 PROBE, PROBE_REPLY, PREPARE, PROMISE, ACCEPT_SYNC, ACCEPT, ACCEPTED, BEHIND, LEAD, READ_REQUEST, READ_REPLY, NACK = (
@@ -55,7 +55,7 @@ PROBE, PROBE_REPLY, PREPARE, PROMISE, ACCEPT_SYNC, ACCEPT, ACCEPTED, BEHIND, LEA
 HEARTBEAT, HEARTBEAT_REPLY = 13, 14
 SNAPSHOT_REQUEST, SNAPSHOT_CHUNK = 15, 16
 CHANGE, CHANGED = 17, 18
-HISTORY = 19
+HISTORY, ANNOUNCEMENT, ADDRESSES = 19, 20, 21
 
 
 # ---- entries (the journal uses the same format)
@@ -117,7 +117,7 @@ def pack(message: Message) -> list[bytes]:
     elif isinstance(message, Probe):
         code, head = PROBE, _B.pack(message.ballot)
     elif isinstance(message, ProbeReply):
-        code, head = PROBE_REPLY, _GRANT.pack(message.ballot, message.granted, message.promised, message.empty)
+        code, head = PROBE_REPLY, _GRANT.pack(message.ballot, message.granted, message.promised)
     elif isinstance(message, ReadRequest):
         code, head = READ_REQUEST, _B.pack(message.number)
     elif isinstance(message, ReadReply):

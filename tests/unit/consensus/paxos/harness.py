@@ -80,7 +80,7 @@ class Solo:
         accepted: int = 0,
         eager: bool = False,
         eager_first: bool = False,
-        grace: int = 0,
+        adopts_best_log: bool = False,
         connected: Sequence[int] = (2, 3, 4, 5),
         **recovered: Any,
     ) -> None:
@@ -95,7 +95,7 @@ class Solo:
             clock_error=10_000,
             eager=eager,
             eager_first=eager_first,
-            grace=grace,
+            adopts_best_log=adopts_best_log,
         )
         recovered.setdefault("promised", accepted)
         self.peer = PaxosPeer(settings, self.now, Random(1), accepted=accepted, members=members(*sids), **recovered)
@@ -384,7 +384,7 @@ class Node:
         while not (probes := only(Probe, self.take(2))):
             self.run(100)
         ballot = probes[0].ballot
-        for message in (ProbeReply(ballot, True, 0, empty=True), Promise(ballot, 0, 0, 0, 1, ())):
+        for message in (ProbeReply(ballot, True, 0), Promise(ballot, 0, 0, 0, 1, ())):
             self.receive(2, message)
             self.receive(3, message)
         return ballot

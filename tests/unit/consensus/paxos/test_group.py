@@ -188,14 +188,11 @@ def test_member_that_is_to_be_added_has_no_members_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("override", [False, True])
-def test_configured_addresses_replace_only_stored_ones_without_further_details(override: bool) -> None:
+def test_configured_addresses_replace_the_stored_ones_but_not_the_directory(override: bool) -> None:
     settings = HostSettings(1, members(1, 2), ("", 7000), override_addresses=override)
-    moved, detailed, other = (
-        PaxosMember(2, {"peer": "old:1"}),
-        PaxosMember(2, {"peer": "old:1", "id": "x"}),
-        members(3)[0],
-    )
-    assert [*map(settings.resolve, (moved, detailed, other))] == [members(2)[0] if override else moved, detailed, other]
+    moved, other = PaxosMember(2, {"peer": "old:1", "directory": "x"}), members(3)[0]
+    expected = PaxosMember(2, {"peer": "10.0.0.2:7000", "directory": "x"}) if override else moved
+    assert [*map(settings.resolve, (moved, other))] == [expected, other]
 
 
 def test_member_that_catches_up_during_a_download_applies_all_entries_under_the_snapshot(
@@ -252,7 +249,7 @@ def test_host_dials_its_members_reports_roles_and_closes_its_port() -> None:
     host.schedule()
     network.go()
     host.stop()
-    assert (network.dialled[2:], len(roles), network.ports) == (["10.0.0.4"], 1, {})
+    assert (network.dialled[2:], len(roles), network.ports) == (["10.0.0.4"], 2, {})
 
 
 def test_forwarded_read_fails_with_the_connection_to_the_leader() -> None:

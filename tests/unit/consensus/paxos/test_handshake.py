@@ -122,7 +122,7 @@ def test_handshake_for_another_member_is_rejected() -> None:
         (initiator(to=4).begin(), "wants to reach member 4"),
         (initiator(sid=1).begin(), "member 1 wants to reach member 1, but this is member 1"),
         (b"GET / HTTP/1.1\r\n", "its handshake starts with b'GET '"),
-        (b"QPAX\0\1" + bytes(12), "uses version 1 of the member protocol, expected 4"),
+        (b"QPAX\0\1" + bytes(12), "uses version 1 of the member protocol, expected 5"),
     ],
 )
 def test_invalid_handshake_reports_reason(hello: bytes, why: str) -> None:

@@ -3,9 +3,7 @@
 import pytest
 from tests.unit.consensus.paxos.harness import NEW, OLD, Node, commands, only
 
-from quorate.common.disk import Write
 from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.messages import (
     Accepted,
     AcceptSync,
@@ -89,48 +87,13 @@ def test_founder_that_began_again_stops_for_a_member_that_it_has_forgotten() -> 
 def test_member_that_joins_late_is_recorded_in_the_history() -> None:
     node = Node()
     node.host.link_down(3)
-    ballot = probe(node, 5000)
-    node.receive(2, ProbeReply(ballot, True, 0, empty=True))
+    ballot = probe(node, 500)
+    node.receive(2, ProbeReply(ballot, True, 0))
     node.receive(2, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 1))
     assert not node.log.history.has_heard(3, 1)
     node.host.link_up(3)
     node.receive(3, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 1))
     assert node.log.history.has_heard(3, 1)
-
-
-def test_empty_member_gets_all_chosen_entries_in_one_write() -> None:
-    node = Node()
-    ballot = node.lead()
-    for _ in range(5):
-        node.group.propose(b"x" * 100_000)
-    node.run()
-    node.receive(2, Accepted(ballot, 6))
-    node.host.link_down(3)
-    node.host.link_up(3)
-    node.receive(3, Promise(ballot, 0, 0, 0, 1, ()))
-    assert len(only(AcceptSync, node.take(3))[0].entries) == 6
-
-
-def test_member_that_has_given_up_a_history_begins_no_new_one_with_a_majority() -> None:
-    files = Node().files
-    files.execute(Write(JOINING, 0, [b"\n"]))
-    node = Node(files)
-    node.host.link_down(3)
-    node.receive(2, ProbeReply(probe(node, 20_000), True, 0, empty=True))
-    assert node.group.peer.leader is None
-
-
-def test_member_that_has_given_up_a_history_follows_no_empty_one_while_another_is_missing() -> None:
-    files = Node().files
-    files.execute(Write(JOINING, 0, [b"\n"]))
-    node = Node(files)
-    node.host.link_down(3)
-    node.run(20_000)
-    node.receive(2, Prepare(OLD, 0, 0, 0))
-    assert only(Promise, node.take(2)) == []
-    node.host.link_up(3)
-    node.receive(2, Prepare(OLD, 0, 0, 0))
-    assert len(only(Promise, node.take(2))) == 1
 
 
 def test_entries_of_another_history_are_not_appended() -> None:
@@ -150,20 +113,15 @@ def test_log_of_another_history_is_not_adopted() -> None:
     assert node.log.last == 3
 
 
-def test_empty_member_counts_only_if_all_take_part() -> None:
-    node = restarted_with_log(1, 2, 3)
-    ballot = probe(node, 6000)
-    node.receive(2, ProbeReply(ballot, True, 0, empty=True))
-    assert node.group.peer.leader is None
-    node.receive(3, ProbeReply(ballot, True, 0, empty=True))
-    assert only(Prepare, node.take(2))
-
-
-@pytest.mark.parametrize(("after_ms", "elects"), [(0, False), (5000, True)])
-def test_new_group_waits_for_a_missing_member_for_a_while(after_ms: int, elects: bool) -> None:
+@pytest.mark.parametrize(("after_ms", "elects"), [(0, False), (500, True)])
+def test_first_election_waits_one_election_timeout_for_a_missing_member(after_ms: int, elects: bool) -> None:
     node = Node()
+    node.group.peer.settings.eager = True
     node.host.link_down(3)
-    node.receive(2, ProbeReply(probe(node, after_ms), True, 0, empty=True))
+    node.run(after_ms)
+    node.host.link_up(2)
+    node.run()
+    node.receive(2, ProbeReply(only(Probe, node.take(2))[-1].ballot, True, 0))
     assert bool(only(Prepare, node.take(2))) == elects
 
 
@@ -176,6 +134,15 @@ def test_first_election_includes_every_connected_member() -> None:
     node.receive(2, Promise(ballot, OLD, 3, 3, 4, (), OURS))
     node.receive(3, Promise(ballot, OLD, 4, 3, 4, commands("c"), OURS))
     assert node.log.between(4, 4) == commands("c")
+
+
+def test_connected_member_that_never_promises_prevents_only_one_election() -> None:
+    node = restarted_with_log(1, 2, 3)
+    ballot = probe(node)
+    for sender in (2, 3):
+        node.receive(sender, ProbeReply(ballot, True, OLD))
+    node.receive(2, ProbeReply(probe(node), True, OLD))
+    assert only(Prepare, node.take(2))
 
 
 def test_promised_ballot_is_not_granted_again() -> None:

@@ -123,7 +123,7 @@ def test_service_leads_only_when_it_has_applied_all_earlier_entries(
     node.follow(OLD, commands("abcd"), 0)
     ballot = node.establish()
     node.service.roles.clear()
-    node.deliver(2, wire.pack(Accepted(ballot, 5)))
+    node.deliver(2, wire.pack(Accepted(ballot, node.log.last)))
     node.group.handle(node.group.drain().events)
     assert (node.service.state, node.group.leading) == ("a", False)
     if deposed:
@@ -148,8 +148,8 @@ def test_service_learns_of_a_new_leader_before_it_applies_that_leaders_entries()
     node.lead()
     node.group.propose(b"x")
     node.run()
-    assert node.log.after(1) == commands("x")
-    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 2, commands("a"), 2))
+    assert node.log.after(2) == commands("x")
+    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 3, commands("a"), 3))
     assert (node.service.roles[-1], node.service.state) == ((3, False, ""), "a")
 
 
@@ -242,9 +242,9 @@ def test_removal_is_reported_when_it_is_chosen() -> None:
     node.run()
     node.host.remove_member(3, LEASE, results.append)
     node.run()
-    assert (node.log.members, node.group.membership(), results) == (members(1, 2), (2, False), [])
-    node.receive(2, Accepted(ballot, 2))
-    assert (node.group.membership(), results) == ((2, True), [None, None])
+    assert (node.log.members, node.group.membership(), results) == (members(1, 2), (3, False), [])
+    node.receive(2, Accepted(ballot, 3))
+    assert (node.group.membership(), results) == ((3, True), [None, None])
 
 
 def test_member_is_added_when_it_has_the_log_and_reported_when_that_is_chosen() -> None:
@@ -291,9 +291,9 @@ def test_change_is_not_reported_as_done_by_a_deposed_leader(sid: int, adding: bo
     ballot = node.lead()
     results: list[QuorateError | None] = []
     node.group.change(members(sid)[0], adding, LEASE, results.append)
-    node.receive(4, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 1))
+    node.receive(4, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 2))
     assert node.log.sids == proposed
-    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 2, (NOOP,), 2))
+    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 3, (NOOP,), 3))
     node.group.change(members(3)[0], True, LEASE, results.append)
     assert (node.log.sids, [type(error) for error in results]) == ((1, 2, 3), [LocalProtocolError] * 2)
 
@@ -302,6 +302,6 @@ def test_existing_member_is_not_added_again() -> None:
     node = Node()
     node.lead()
     results: list[QuorateError | None] = []
-    for member in (members(3)[0], PaxosMember(3, {})):
+    for member in (members(3)[0], PaxosMember(3, {"peer": "other:1"})):
         node.group.change(member, True, LEASE, results.append)
     assert [type(error) for error in results] == [type(None), UsageError]

@@ -219,7 +219,7 @@ def test_lost_sector_is_corruption_unless_in_last_write() -> None:
     writes = [[append(bytes([number]) * 2000)] for number in range(1, 5)]
     files.journal(writes)
     size = files.disk.size(path_of(1))
-    last = HEADER.size + RECORD.size + 40 + 1 + 3 * (RECORD.size + 8 + 5 + 2000 + 1)
+    last = HEADER.size + RECORD.size + 48 + 1 + 3 * (RECORD.size + 8 + 5 + 2000 + 1)
     for sector in range(0, size, 512):
         offset = max(sector, HEADER.size)
         kept = files.disk.read(path_of(1), offset, 512 - offset % 512)
@@ -408,7 +408,7 @@ def test_only_the_newest_segment_may_be_torn(size: int, message: str) -> None:
 
 def test_older_segment_that_lost_whole_records_is_corruption() -> None:
     files, _ = three_segments()
-    files.files.file(path_of(2)).resize(HEADER.size + RECORD.size + 40 + 1)
+    files.files.file(path_of(2)).resize(HEADER.size + RECORD.size + 48 + 1)
     with pytest.raises(CorruptionError, match="does not match the earlier segments"):
         files.recover()
 
@@ -424,18 +424,18 @@ def test_segment_without_its_state_is_corruption() -> None:
     """The member would lose its promise when the earlier segments are removed."""
     files = Files()
     files.journal([[append(bytes(1000)), StorePromise(7, 1)], [append(b"next")]], segment=1000)
-    rest = files.disk.read(path_of(2), HEADER.size + RECORD.size + 40 + 1)
+    rest = files.disk.read(path_of(2), HEADER.size + RECORD.size + 48 + 1)
     files.files.file(path_of(2)).resize(HEADER.size)
     files.change(HEADER.size, rest, 2)
     with pytest.raises(CorruptionError, match="the STATE record is missing"):
         files.recover()
 
 
-@pytest.mark.parametrize("version", [2, 4])
+@pytest.mark.parametrize("version", [3, 5])
 def test_journal_of_another_format_is_refused(version: int) -> None:
     files, _ = three_segments()
     files.change(8, version.to_bytes(4))
-    with pytest.raises(UsageError, match=f"of format {version}, expected format 3"):
+    with pytest.raises(UsageError, match=f"of format {version}, expected format 4"):
         files.recover()
 
 

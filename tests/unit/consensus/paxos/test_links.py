@@ -190,7 +190,7 @@ def test_connection_that_the_greater_sid_dialled_is_kept(sid: int, ours_first: b
 @pytest.mark.parametrize("sid", [LESSER, GREATER])
 def test_frames_of_a_replaced_connection_are_dropped(sid: int) -> None:
     member = Member()
-    old, new = member.called_by(sid), member.called_by(sid, b"restarted")
+    old, new = member.called_by(sid), member.called_by(sid)
     old.send(b"late")
     member.go()
     new.send(b"", b"first")
@@ -198,16 +198,27 @@ def test_frames_of_a_replaced_connection_are_dropped(sid: int) -> None:
     assert not old.connection.is_open()
 
 
-@pytest.mark.parametrize("process", [b"first", b"second"])
-def test_two_live_processes_cannot_share_a_sid(process: bytes, caplog: pytest.LogCaptureFixture) -> None:
+def test_restarted_process_connects_once_the_old_connection_has_timed_out(caplog: pytest.LogCaptureFixture) -> None:
     member = Member()
-    for name in (b"first", b"second", b"first"):
-        current = member.called_by(GREATER, name)
-    member.keep_alive(current, 2 * IDLE_MS)
-    member.events.clear()
-    again, duplicate = member.called_by(GREATER, process), process == b"second"
-    assert (current.connection.is_open(), again.connection.is_open()) == (duplicate, not duplicate)
-    assert (not member.events, "another process also claims to be member 8" in caplog.text) == (duplicate, duplicate)
+    member.called_by(GREATER, b"first")
+    assert not member.called_by(GREATER, b"second").connection.is_open()
+    member.go(2 * IDLE_MS)
+    assert member.called_by(GREATER, b"second").connection.is_open()
+    assert "another process" not in caplog.text
+
+
+def test_copy_of_a_running_member_never_gets_its_link(caplog: pytest.LogCaptureFixture) -> None:
+    member = Member()
+    original = member.called_by(GREATER, b"first")
+    for _ in range(2):
+        assert not member.called_by(GREATER, b"second").connection.is_open()
+        member.keep_alive(original, 2 * IDLE_MS)
+    assert member.events == [(GREATER, "up")]
+    assert "another process also claims to be member 8" in caplog.text
+    original.connection.abort()
+    member.go()
+    assert not member.called_by(GREATER, b"second").connection.is_open()
+    assert member.called_by(GREATER, b"first").connection.is_open()
 
 
 # ---- Timeouts and limits

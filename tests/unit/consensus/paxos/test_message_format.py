@@ -15,7 +15,7 @@ from quorate.consensus.paxos.messages import Accept, AcceptSync, Message, Prepar
         (Promise(NEW, OLD, 6, 5, 7, ()), "Promise ballot 2.3, accepted 1.2, decided 5, last 6"),
         (Prepare(NEW, 0, 0, 0), "Prepare ballot 2.3, decided 0, last 0"),
         (ProbeReply(NEW, False, OLD), "ProbeReply ballot 2.3, granted False, promised 1.2"),
-        (ProbeReply(NEW, True, 0, empty=True), "ProbeReply ballot 2.3, empty True, granted True"),
+        (ProbeReply(NEW, True, 0), "ProbeReply ballot 2.3, granted True"),
     ],
 )
 def test_message_is_one_line_without_payloads(message: Message, line: str) -> None:

@@ -30,7 +30,7 @@ from quorate.consensus.paxos.messages import (
 from quorate.consensus.paxos.settings import PaxosSettings, default_heartbeat
 from quorate.errors import LocalProtocolError, UsageError
 
-TIMEOUT, TURN, GRACE = 300, 50, 3000
+TIMEOUT, TURN = 300, 50
 """The election timeout, the heartbeat interval, and the time for which a restarted member waits, in milliseconds."""
 
 
@@ -143,13 +143,6 @@ def test_removed_member_does_not_probe() -> None:
     assert solo.sent == {}
 
 
-@pytest.mark.parametrize(("grace", "accepted", "empty"), [(0, 0, False), (1, 0, True), (1, OLD, False)])
-def test_grant_says_whether_the_member_may_have_lost_its_log(grace: int, accepted: int, empty: bool) -> None:
-    solo = Solo(grace=grace, accepted=accepted)
-    solo.receive(3, Probe(NEW))
-    assert solo.take(3) == [ProbeReply(NEW, True, accepted, empty)]
-
-
 # ---- Elections that connections start
 
 
@@ -198,70 +191,11 @@ def test_lost_connection_to_the_leader_fails_reads_and_makes_an_eager_member_pro
     assert bool(only(Probe, solo.take(3))) == eager
 
 
-# ---- Members that may have lost their logs
-
-
-@pytest.mark.parametrize(
-    ("accepted", "rejoins", "third", "age", "elects"),
-    [
-        (OLD, False, False, TIMEOUT, True),
-        (OLD, False, True, TIMEOUT, False),
-        (OLD, False, True, GRACE, True),
-        (0, False, False, TIMEOUT, False),
-        (0, False, False, GRACE, True),
-        (0, False, True, GRACE, False),
-        (0, True, False, GRACE, False),
-    ],
-)
-def test_restarted_member_waits_for_more_than_a_quorum(
-    accepted: int, rejoins: bool, third: bool, age: int, elects: bool
-) -> None:
-    """Member 2 grants the probe. ``third`` says whether member 3, which is silent, is connected."""
-    solo = Solo(accepted=accepted, grace=GRACE * MILLISECOND, connected=(2, 3) if third else (2,))
-    solo.peer.rejoins = rejoins
-    solo.wait(age)
-    solo.receive(2, ProbeReply(probe(solo), True, accepted, empty=not accepted))
-    assert (solo.peer.leader is not None) == elects
-    assert solo.peer.waiting_for == (() if elects or third else (3,))
-
-
-@pytest.mark.parametrize("accepted", [0, OLD])
-def test_member_that_has_just_started_waits_for_all_and_reports_none_as_missing(accepted: int) -> None:
-    solo = Solo(accepted=accepted, grace=GRACE * MILLISECOND, eager=True, connected=(2,))
-    solo.receive(2, ProbeReply(probe(solo), True, accepted, empty=not accepted))
-    assert (solo.peer.leader, solo.peer.waiting_for) == (None, ())
-
-
-def test_member_whose_log_a_leader_has_checked_needs_only_a_quorum() -> None:
-    solo = follower()
-    solo.peer.settings.grace = GRACE * MILLISECOND
-    solo.receive(2, ProbeReply(probe(solo), True, OLD))
-    assert solo.peer.leader is not None
-
-
-@pytest.mark.parametrize("follows", [False, True])
-def test_empty_member_completes_no_quorum_and_the_missing_member_is_reported_until_there_is_a_leader(
-    follows: bool,
-) -> None:
-    solo = Solo(accepted=OLD, grace=GRACE * MILLISECOND, connected=(2,))
-    ballot = probe(solo)
-    waiting = [solo.peer.waiting_for]
-    solo.receive(2, ProbeReply(ballot, True, 0, empty=True))
-    waiting.append(solo.peer.waiting_for)
-    solo.receive(3, Prepare(NEW, OLD, 0, 0) if follows else ProbeReply(ballot, True, OLD))
-    assert [*waiting, solo.peer.waiting_for] == [(), (3,), ()]
-
-
-@pytest.mark.parametrize(
-    ("ours", "theirs", "connected", "promises"),
-    [(0, 0, (2,), False), (0, 0, (2, 3), True), (OLD, 0, (2,), True), (0, OLD, (2,), True)],
-)
-def test_rejoining_member_joins_an_empty_history_only_with_all_members(
-    ours: int, theirs: int, connected: tuple[int, ...], promises: bool
-) -> None:
-    solo = Solo(accepted=ours, connected=connected)
-    solo.peer.rejoins = True
-    solo.receive(2, Prepare(NEWER, theirs, 0, 0))
+@pytest.mark.parametrize(("ours", "theirs", "promises"), [("", 0, False), ("a", 0, True), ("", 1, True)])
+def test_joiner_promises_nothing_that_could_begin_a_cluster(ours: str, theirs: int, promises: bool) -> None:
+    solo = Solo(entries=commands(ours))
+    solo.peer.join()
+    solo.receive(2, Prepare(NEWER, 0, theirs, 0))
     assert (solo.peer.acceptor.promised == NEWER) == promises
 
 

@@ -124,7 +124,7 @@ def test_transfer_is_done_when_another_member_leads() -> None:
     node.run()
     assert node.service.roles[-1] == (1, False, "")
     assert not only(Lead, node.take(3))
-    node.receive(3, Accepted(ballot, 1))
+    node.receive(3, Accepted(ballot, 2))
     assert (only(Lead, node.take(3)), results) == ([Lead(ballot)], [])
     node.receive(3, Prepare(NEW, ballot, 1, 1, ballot))
     node.receive(2, Prepare(NEW + (1 << 16) - 1, ballot, 1, 1))

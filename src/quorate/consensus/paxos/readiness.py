@@ -1,0 +1,46 @@
+"""Why a member is not ready, and what the operator can do about it (docs/decisions/0051, rule 3)."""
+
+from collections.abc import Callable
+
+from quorate.consensus.paxos import admission
+from quorate.consensus.paxos.group import Group
+from quorate.consensus.paxos.messages import proposer_of
+from quorate.consensus.terms import term_at
+
+
+def problem(group: Group, name_of: Callable[[int], str], add: str, recover: str) -> str | None:
+    """Return the reason and the remedy, or None if the member is ready. See ``HostSettings`` for the arguments."""
+    peer = group.peer
+    acceptor, log, sid = peer.acceptor, peer.acceptor.log, peer.settings.sid
+    if group.leading and peer.leader is not None and peer.leader.can_choose:
+        return None
+    leader = proposer_of(peer.following)
+    if not peer.reaches(leader):
+        return _without_quorum(group, name_of, recover)
+    if not 0 < acceptor.catch_up_to <= group.applied or term_at(log.terms, group.applied).epoch != peer.following:
+        doing = "fetching a snapshot from" if group.downloading else "catching up with"
+        return f"it is {doing} {name_of(leader)}. Wait for that, and stop no other member"
+    if sid not in log.sids:
+        return f"it is not a member of the cluster. {add}"
+    chosen = [member for member in log.members_of(log.decided) if member.sid == sid]
+    if not chosen or not admission.is_recorded(chosen[0], peer.announced):
+        return "it has no vote until the leader admits it, which needs a quorum of the others. Start all members"
+    return None
+
+
+def _without_quorum(group: Group, name_of: Callable[[int], str], recover: str) -> str:
+    peer = group.peer
+    settings, log = peer.settings, peer.acceptor.log
+    if not log.last and (peer.joining or not log.sids):
+        reason = "it has no log, and is waiting for the leader of the cluster that it joins. Start the other members"
+        return f"{reason}. {recover}" if recover else reason
+    lost = peer.without_vote()
+    missing = ", ".join([name_of(sid) for sid in log.sids if sid != settings.sid and not peer.reaches(sid)])
+    sentences = [f"there is no quorum, and it is waiting for {missing or 'an election'}"]
+    if lost:
+        sentences.append(f"A member that has lost its log has no vote: {', '.join(map(name_of, lost))}")
+        sentences.append("If a volume is not mounted, mount it")
+    sentences.append("Start the missing members, and check the network" if missing else "Check the members' logs")
+    if recover and lost:
+        sentences.append(recover)
+    return ". ".join(sentences)
