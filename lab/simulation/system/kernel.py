@@ -22,8 +22,8 @@ from unittest.mock import patch
 
 import uvloop
 
-from lab.simulation.system.scheduler import Lock, ProcessState, Scheduler, Waiters
-from lab.simulation.system.sockets import Network, Selector, Socket
+from lab.simulation.system.scheduler import Lock, ProcessState, ThreadScheduler, Waiters
+from lab.simulation.system.sockets import Loopback, Selector, Socket
 from quorate.cli.main import main
 from quorate.common import internal_errors
 from quorate.common.time_units import SECOND
@@ -60,7 +60,7 @@ class EventLoop(asyncio.SelectorEventLoop):
         super().close()
 
 
-class Process:
+class Command:
     """A running ``quorate`` command, with the methods of ``subprocess.Popen`` that apply."""
 
     def __init__(self, kernel: "Kernel", argv: Sequence[str], stdout: TextIO, stderr: TextIO) -> None:
@@ -152,15 +152,15 @@ class Kernel:
         self.failures: list[str] = []
         """The tracebacks of the unexpected exceptions in all processes."""
         self._random = random.Random(seed)
-        self._processes: list[Process] = []
+        self._processes: list[Command] = []
         self._locks: dict[int, ProcessState] = {}
         """By descriptor, the process that last locked a file with it."""
         self._undo = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        self.scheduler = Scheduler()
+        self.scheduler = ThreadScheduler()
         self.caller = self.scheduler.current.process
-        self.network = Socket.network = Network(self.scheduler, self._random)
+        self.network = Socket.network = Loopback(self.scheduler, self._random)
         self._preserve_settings()
         self._replace_clocks()
         self._replace_system_calls()
@@ -177,17 +177,17 @@ class Kernel:
             finally:
                 Kernel._active = None
 
-    def spawn(self, argv: Sequence[str], log_path: str | os.PathLike[str]) -> Process:
+    def spawn(self, argv: Sequence[str], log_path: str | os.PathLike[str]) -> Command:
         """Start ``quorate ARGV``, and append its output to a file."""
         log = open(log_path, "a", buffering=1)  # noqa: SIM115
         self._undo.enter_context(log)
-        self._processes.append(Process(self, argv, log, log))
+        self._processes.append(Command(self, argv, log, log))
         return self._processes[-1]
 
     def run(self, argv: Sequence[str], timeout: float | None = None) -> subprocess.CompletedProcess[str]:
         """Run ``quorate ARGV`` to its end. Raises TimeoutExpired after ``timeout`` virtual seconds."""
         stdout, stderr = (io.TextIOWrapper(io.BytesIO(), "utf-8") for _ in range(2))
-        process = Process(self, argv, stdout, stderr)
+        process = Command(self, argv, stdout, stderr)
         try:
             status = process.wait(timeout)
         finally:

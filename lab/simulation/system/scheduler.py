@@ -52,7 +52,7 @@ class Thread:
 Waiters = list[Thread]
 
 
-class Scheduler:
+class ThreadScheduler:
     """Runs the threads. The caller of the constructor becomes the first thread of the first process."""
 
     def __init__(self) -> None:
@@ -161,7 +161,7 @@ class Scheduler:
 class Lock:
     """The lock on which a ``threading.Condition`` waits."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
+    def __init__(self, scheduler: ThreadScheduler) -> None:
         self._scheduler = scheduler
         self._held = False
         self._waiters: Waiters = []

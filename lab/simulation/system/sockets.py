@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 from typing import Any, Self
 
-from lab.simulation.system.scheduler import Scheduler, Waiters
+from lab.simulation.system.scheduler import ThreadScheduler, Waiters
 from quorate.common.time_units import MICROSECOND, SECOND
 
 _WINDOW_BYTES = 256 << 10
@@ -27,10 +27,10 @@ def _error(code: int) -> OSError:
     return OSError(code, os.strerror(code))
 
 
-class Network:
+class Loopback:
     """The ports of one machine. A port belongs to one socket, whatever host it was bound to."""
 
-    def __init__(self, scheduler: Scheduler, random: Random) -> None:
+    def __init__(self, scheduler: ThreadScheduler, random: Random) -> None:
         self.scheduler = scheduler
         self.random = random
         self.bound: dict[object, Socket] = {}
@@ -49,10 +49,10 @@ class Network:
 class Socket:
     """A TCP or unix socket. A UDP socket can be bound, and receives nothing."""
 
-    network: Network
+    network: Loopback
 
     def __init__(self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0) -> None:
-        self.family, self.type, self.proto = family, type & ~socket.SOCK_CLOEXEC, proto
+        self.family, self.type, self.proto = family, type, proto
         self.waiters: Waiters = []
         self.selectors: list[Waiters] = []
         """The waiters of the selectors that watch this socket."""
