@@ -78,6 +78,7 @@ def member_config(options: Mapping[str, Any], sid: int, members: Sequence[int], 
     return MemberConfig(
         "zoo.cfg",
         create_database=options.get("autocreate", True),
+        force_sync=options.get("force_sync", True),
         my_id=sid,
         tick_time=tick_ms,
         init_limit_ticks=options["init_limit"],

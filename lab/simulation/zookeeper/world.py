@@ -117,7 +117,9 @@ class MemberIncarnation:
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._failed,
             dynamic_files=dynamic_files,
-            histories=HistoryGuard(env, TermFile(env, data_disk, "")) if world.options["terms"] else None,
+            histories=HistoryGuard(env, TermFile(env, data_disk, ""), self.sid, config.file)
+            if world.options["terms"]
+            else None,
             member_list=MemberListFile(data_disk, "") if world.options["terms"] else None,
             resolve=self._resolve,
         )

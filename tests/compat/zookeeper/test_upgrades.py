@@ -59,5 +59,5 @@ def test_standalone_upgrade(recording: Recording, tmp_path: Path) -> None:
 
 
 def test_log_without_snapshot_requires_trust_empty(tmp_path: Path) -> None:
-    with pytest.raises(AssertionError, match=r"no snapshot that they continue from; expected one, or snapshot\.trust"):
+    with pytest.raises(AssertionError, match=r"no snapshot that they continue from; .*, or snapshot\.trust"):
         upgraded(OURS, LOG_ONLY[:1], tmp_path, {})

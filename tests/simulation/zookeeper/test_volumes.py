@@ -95,6 +95,20 @@ def test_members_without_their_logs_wait_for_them(unmounted: tuple[int, ...], la
     assert (world.versions(), world.refused) == ([6] * 3, {})
 
 
+def test_operator_accepts_the_loss_of_all_logs() -> None:
+    world = written()
+    world.unmount_logs(*ALL)
+    world.run(*ALL)
+    assert "`rm quorate.superblock`" in world.problem(1)
+    world.stop(*ALL)
+    world.checker = world.rolled_back
+    for sid in ALL:
+        world.disks[sid].superblock.files.wipe()
+    world.run(*ALL)
+    world.write(1)
+    assert (world.versions(), world.refused) == ([1] * 3, {})
+
+
 def test_member_is_complete_again_when_its_log_is_back() -> None:
     world = written()
     images = world.unmount_logs(*ALL)
@@ -218,6 +232,16 @@ def test_standalone_server_is_not_replaced_by_an_empty_ensemble(writes: int, of_
     assert world.versions() == [3] * 3
 
 
+def test_standalone_data_on_a_former_member_does_not_condemn_the_ensemble() -> None:
+    other, world = VolumeWorld(2), written()
+    other.alone(1, 3)
+    world.mount(1, other.image(1))
+    world.run(2, 3)
+    world.run(1)
+    assert world.versions() == [-1, 6, 6]
+    assert "To give up this member's history, run `quorate rejoin" in world.refused[1]
+
+
 def test_two_standalone_servers_are_not_merged() -> None:
     world = VolumeWorld(1)
     world.alone(2, 5)
@@ -242,3 +266,60 @@ def test_history_is_set_aside_if_the_leader_shows_none(writes: int) -> None:
     (folder,) = world.kept(1)
     for path in (f"{FOLDER}/snapshot.0", f"{FOLDER}/log.1"):
         assert copy.read(f"{folder}/{path}").rstrip(b"\0") == before[path].rstrip(b"\0")
+
+
+@pytest.mark.parametrize("of_apache", [False, True])
+def test_committed_end_is_set_aside_if_the_leader_lacks_it(of_apache: bool) -> None:
+    """Two members without terms return with old disks. The third was last led by one with terms, or ``of_apache``."""
+    world = VolumeWorld(1, terms=not of_apache)
+    world.checker = cast(Any, Unchecked())
+    world.run(1, 2)
+    world.options["terms"] = True
+    world.run(3)
+    world.write(3)
+    old = [world.image(sid) for sid in (1, 2)]
+    world.write(3)
+    world.stop(*ALL)
+    for sid, image in enumerate(old, 1):
+        world.mount(sid, image)
+    world.options["terms"] = False
+    world.run(1, 2)
+    world.options["terms"] = True
+    world.run(3)
+    assert world.versions() == [3] * 3
+    assert world.kept(3)
+
+
+def test_uncommitted_tail_is_not_set_aside() -> None:
+    world = VolumeWorld(1)
+    world.run(*ALL)
+    world.write(7)
+    leader = world.leader()
+    member, others = world.member(leader), [sid for sid in ALL if sid != leader]
+    assert member is not None
+    applied = member.server.tree.last_zxid
+    while member.store.last_zxid == applied:  # The leader closes the session when it expires.
+        world.scheduler.step()
+    world.stop(*others)
+    world.run()
+    assert member.server.tree.last_zxid == applied
+    world.stop(leader)
+    world.run(*others)
+    world.run(leader)
+    assert (world.versions(), world.kept(leader)) == ([7] * 3, [])
+
+
+@pytest.mark.parametrize("members", [(1,), ALL])
+@pytest.mark.parametrize("force_sync", [False, True])
+def test_shorter_logs_are_accepted_only_without_force_sync(members: tuple[int, ...], force_sync: bool) -> None:
+    world = VolumeWorld(1)
+    world.checker, world.members, world.options["force_sync"] = cast(Any, Unchecked()), members, force_sync
+    world.run(*members)
+    world.write(3)
+    old = {sid: world.image(sid) for sid in members}
+    world.write(3)
+    world.stop(*members)
+    for sid, image in old.items():
+        world.mount_log(sid, image)
+    world.run(*members)
+    assert set(world.versions()) == {-1 if force_sync else 3}

@@ -110,7 +110,7 @@ class MemberProcess:
             lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
-            HistoryGuard(env, TermFile(env, data_disk, settings.data_folder), config.file),
+            HistoryGuard(env, TermFile(env, data_disk, settings.data_folder), config.my_id, config.file),
             member_list=MemberListFile(data_disk, settings.data_folder),
             resolve=env.resolve,
         )

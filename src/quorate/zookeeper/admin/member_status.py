@@ -98,7 +98,9 @@ class MemberStatus:
         else:
             confirmed = peer.learner is not None and peer.learner.heard >= since
         if not confirmed or not member.server.serving:
-            return Health("no quorum confirms it. Start the other members, and check the network between them")
+            return Health(
+                member.problem or "no quorum confirms it. Start the other members, and check the network between them"
+            )
         terms = member.history.terms
         view = {
             LEADER: f"server.{member.role.leader}",

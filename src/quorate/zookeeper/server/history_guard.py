@@ -36,9 +36,9 @@ def fork_of(one: TermHistory, other: TermHistory) -> int:
     return min([zxid for zxid in (one.fork(other), *discarded) if zxid], default=0)
 
 
-def _began_alone(history: TermHistory) -> bool:
-    """Return whether a standalone server has written the first transactions."""
-    return bool(history.end) and (not history.terms or not history.terms[0].voters)
+def _is_standalone(history: TermHistory) -> bool:
+    """Return whether only a standalone server has written this history."""
+    return bool(history.end) and not any(term.voters for term in history.terms)
 
 
 def _decode(trailer: bytes) -> TermHistory | None:
@@ -48,7 +48,8 @@ def _decode(trailer: bytes) -> TermHistory | None:
 class HistoryGuard:
     """The history of one member, and those of its peers. Methods that take a trailer raise RemoteProtocolError."""
 
-    def __init__(self, env: Environment, file: TermFile, config_file: str = "zoo.cfg") -> None:
+    def __init__(self, env: Environment, file: TermFile, my_id: int, config_file: str) -> None:
+        self._my_id = my_id
         self._env = env
         self._config_file = config_file
         self._file = file
@@ -195,12 +196,13 @@ class HistoryGuard:
         own, other = (f"{term_at(h.terms, fork)} (committed up to {h.end:#x})" for h in (self.history, theirs))
         rejoin = f"run `quorate rejoin zookeeper {self._config_file}`"
         advice = f"If a volume is not mounted, mount it. To give up this member's history, {rejoin}"
-        if _began_alone(self.history) and not _began_alone(theirs):
+        ours = self.history
+        if _is_standalone(ours) and not _is_standalone(theirs) and not theirs.has_heard(self._my_id, fork):
             advice = (
                 "This member has the data of a standalone server, and the others began without it. To keep it, run"
                 " quorate rejoin zookeeper on each of the others, as their logs say, and start all members"
             )
-        elif _began_alone(theirs) and not _began_alone(self.history):
+        elif _is_standalone(theirs) and not _is_standalone(ours) and not ours.has_heard(sid, fork):
             advice = f"Member {sid} has the data of a standalone server. To keep it, {rejoin}, and start all members"
         return (
             f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"

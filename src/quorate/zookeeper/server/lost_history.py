@@ -21,6 +21,16 @@ def _remedy(config: MemberConfig, lost: int) -> str:
     return f"{_MOUNT}. To accept the loss instead, stop the member and run `rm {file}`"
 
 
+def _is_accepted(config: MemberConfig, recovered: Recovered) -> bool:
+    """Return whether a power loss may have taken the end of the log, which the operator accepts with forceSync=no."""
+    return not config.force_sync and bool(recovered.tail)
+
+
+def awaited(config: MemberConfig, recovered: Recovered) -> int:
+    """Return the zxid that another voter must have before an incomplete member votes for it, or 0."""
+    return 0 if _is_accepted(config, recovered) or config.ensemble.voters == (config.my_id,) else recovered.lost
+
+
 def describe(config: MemberConfig, lost: int) -> str:
     """Return why a member abstains, and the remedy. ``lost`` is that of ``Recovered``."""
     if lost == EVERYTHING:
@@ -45,7 +55,7 @@ def check_repairable(config: MemberConfig, recovered: Recovered) -> None:
             "the history is incomplete, and no leader can repair it because this member is the only voter. Copy"
             " version-2 from the member with the highest zxid, if any"
         )
-    elif recovered.unpaired:
+    elif recovered.unpaired and not _is_accepted(config, recovered):
         state = f"{config.data_log_dir} (dataLogDir) lacks the transactions that were written together with it"
     else:
         return

@@ -202,8 +202,7 @@ class ZooKeeperMember(Driver):
                 config.commit_log_count,
             )
             if recovered.incomplete:
-                # Without forceSync, a power loss may take the end of every log. The operator has accepted that.
-                self.peer.replica.mark_incomplete(recovered.lost if config.force_sync or not tail else 0)
+                self.peer.replica.mark_incomplete(lost_history.awaited(config, recovered))
                 log.warning("%s", self.problem)
         if histories is not None:
             last = max(store.last_zxid, 0 if self.peer is None else self.peer.replica.lost % EVERYTHING)
@@ -556,6 +555,8 @@ class ZooKeeperMember(Driver):
         """Handle a leader's packet before the core does. Return False if the member stops instead."""
         if isinstance(packet, LeaderInfo):
             histories.offer(packet.trailer)
+            if not packet.trailer:  # The terms will be forgotten, but the store must know what to set aside.
+                self.store.record_committed(histories.history.end)
         elif isinstance(packet, NewLeader):
             histories.adopt()
         elif isinstance(packet, Diff | Trunc | Snap) and (reason := histories.check_leader(leader)):
