@@ -348,9 +348,9 @@ class Operator:
         driver = self.driver
         done: list[str] = []
         for _ in range(_REPAIR_ROUNDS):
-            for node in driver.members:
-                if not driver.running(node):
-                    self.start(node)
+            # A member that exits while another one starts must not be restarted before its message is read.
+            for node in [node for node in driver.members if not driver.running(node)]:
+                self.start(node)
             assert driver.wait(lambda: self._has_exited() or driver.green() or bool(self._advice())), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
