@@ -134,6 +134,14 @@ def test_only_a_late_founder_replaces_a_missing_one(monkeypatch: pytest.MonkeyPa
     assert group.happens(lambda: group[3].ready and group.has(3, b"kept")) != joiner
 
 
+def test_late_founder_completes_a_phase_2_quorum_that_elections_do_not_need(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch, accept_quorum=3)
+    group.start(1, 2)
+    assert not group.happens(group.world.leader)
+    group.start(3)
+    group.ready(1, 2, 3)
+
+
 def test_joiners_begin_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(monkeypatch, adopts_best_log=True, recover="Restore a backup")
     for sid in (2, 3):

@@ -25,6 +25,7 @@ PROBES = (
     "added: False",
     "removed: True",
     "handed over: True",
+    "disk replaced",
     "lock taken",
     "lease left to end",
     "lease lost",

@@ -55,11 +55,11 @@ def updated(record: PaxosMember, announced: Announced) -> PaxosMember:
 
 
 def electorate(
-    settings: PaxosSettings, members: Members, announced: Announced, present: Collection[int], accepted: int, last: int
+    settings: PaxosSettings, members: Members, announced: Announced, present: Collection[int], last: int
 ) -> list[int]:
     """Return the members that count if this one and ``present`` hold an election. It fails without this member.
 
-    ``accepted`` and ``last`` describe the best log. If too few have a vote, but all take part, nobody can hold a
+    ``last`` is the last index of the best log. If too few have a vote, but all take part, nobody can hold a
     promise that another has forgotten. All then count, provided that the log is known to be complete (as in a group of
     two), or is to be taken as it is (after a restore, or with ``adopts_best_log``).
     """
@@ -67,7 +67,8 @@ def electorate(
     voters = [member.sid for member in taking_part if may_vote(member, announced)]
     size, quorums = len(members), settings.quorums(len(members))
     if len(taking_part) == size and len(voters) < max(quorums) and last:
-        complete, restored = len(voters) + quorums[1] > size, bool(voters) and not accepted
+        complete = len(voters) + quorums[1] > size
+        restored = bool(voters) and not any(member.journal for member in members)
         if complete or restored or settings.adopts_best_log:
             return [member.sid for member in members]
     return voters

@@ -217,7 +217,7 @@ class PaxosLeader:
             if sid not in self.prepared:
                 self.prepare(sid)
         settings, announced = self._settings, self._announcements
-        voters = admission.electorate(settings, members, announced, self._promises, adopted[0], adopted[1])
+        voters = admission.electorate(settings, members, announced, self._promises, adopted[1])
         if settings.sid not in voters or len(voters) < settings.quorums(len(sids))[0]:
             return
         if any(sid not in self._promises for sid in self._awaited):

@@ -435,8 +435,7 @@ class PaxosPeer:
         self._count_grants()
 
     def _electorate(self, present: set[int]) -> list[int]:
-        acceptor, log = self.acceptor, self.acceptor.log
-        return admission.electorate(self.settings, log.members, self.announced, present, acceptor.accepted, log.last)
+        return admission.electorate(self.settings, self.members, self.announced, present, self.acceptor.log.last)
 
     def _count_grants(self) -> None:
         if not self._probe or len(self._electorate(self._grants)) < self.settings.quorums(len(self.members))[0]:
@@ -448,7 +447,9 @@ class PaxosPeer:
     def _awaited(self) -> tuple[int, ...]:
         """Return the other members that must take part in an election, beyond a quorum."""
         first = self._first_election and not self.acceptor.has_adopted
-        if not first and set(self.without_vote()).isdisjoint(self._electorate(self._reachable)):
+        # A member that is not recorded counts in phase 2 only if it takes part in the election.
+        recorded = [admission.is_recorded(one, self.announced) for one in self.members if one.sid in self.announced]
+        if not first and (all(recorded) or sum(recorded) >= max(self.settings.quorums(len(self.members)))):
             return ()
         everyone = first and self._now - self._started_at < self.settings.election_timeout
         others = [sid for sid in self.acceptor.log.sids if sid != self.settings.sid]
