@@ -443,6 +443,13 @@ class PartitionLog(LogFiles):
         else:
             truncation.truncate(self, offset)
 
+    def set_aside(self, offset: int) -> None:
+        """Truncate to ``offset`` or earlier, as ``truncate`` does, but keep the removed segments as ``*.damaged``."""
+        if self.volume.error is not None:
+            raise self.volume.failure()
+        self.tasks.cancel_truncation()
+        truncation.set_aside(self, offset)
+
     def repair(self) -> None:
         """Truncate a damaged log to ``repair_offset`` or earlier, as ``truncate`` does, and set the rest aside."""
         if self.volume.error is not None:

@@ -48,7 +48,7 @@ def truncate(log: LogFiles, offset: int) -> None:
             segment.truncate(position)
             _apply(log, _Plan(number, segment, None), [])
             return
-    _begin(log, offset, repair=False)
+    log.tasks.begin_truncation(_truncate(log, offset, keeps=False))
 
 
 def repair(log: LogFiles) -> None:
@@ -56,14 +56,15 @@ def repair(log: LogFiles) -> None:
     if log.health.damage is None:
         log.repaired()
     else:
-        _begin(log, log.segments.containing(log.repair_offset).base_offset, repair=True)
+        set_aside(log, log.repair_offset)
 
 
-def _begin(log: LogFiles, offset: int, *, repair: bool) -> None:
-    log.tasks.begin_truncation(_truncate(log, offset, repair))
+def set_aside(log: LogFiles, offset: int) -> None:
+    """Truncate to the start of the segment that contains ``offset``, and keep the removed segments under new names."""
+    log.tasks.begin_truncation(_truncate(log, log.segments.containing(offset).base_offset, keeps=True))
 
 
-def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
+def _truncate(log: LogFiles, offset: int, *, keeps: bool) -> Steps:
     damage = log.health.damage  # the offset of a repair holds only for this damage
     yield log.volume.pause
     try:
@@ -72,7 +73,7 @@ def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
         plan = None  # the log has damage before the offset, or its directory has failed
     log.tasks.end_truncation()
     if plan is not None and damage is log.health.damage:
-        operations = _set_aside(log, plan.number) if repair else []
+        operations = _set_aside(log, plan.number) if keeps else []
         if plan.kept.size:
             for suffix, size in (
                 (INDEX, plan.kept.saved_entries * INDEX_ENTRY.size),
@@ -82,7 +83,7 @@ def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
                 path = path_of(log.folder, plan.kept.base_offset, suffix)
                 operations += (Truncate(path, size),) if size or suffix != ABORTED else (Remove(path),)
         _apply(log, plan, operations)
-        if repair:
+        if keeps and damage is not None:
             log.repaired()
     log.tasks.on_change()
 
@@ -123,9 +124,10 @@ def _set_aside(log: LogFiles, number: int) -> list[Operation]:
             kept.insert(0, renamed)
             operations.append(Rename(segment.path, renamed.path))
         operations.append(Allocate(segment.path, 0))
-    compacted = log.settings.compact or log.evidence.cleaned_offset >= 0
-    epochs = LeaderEpochCache(log.epochs.entries())
-    log.health.add_set_aside(SetAsideSegments(kept, log.end_offset, epochs, compacted))
+    if log.health.damage is not None:
+        compacted = log.settings.compact or log.evidence.cleaned_offset >= 0
+        epochs = LeaderEpochCache(log.epochs.entries())
+        log.health.add_set_aside(SetAsideSegments(kept, log.end_offset, epochs, compacted))
     logger.warning(
         "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
         *(log.folder, log.segments.all[number].base_offset, damaged_path("", now)),

@@ -54,6 +54,7 @@ class Partition:
         "_recovery",
         "_released",
         "_report",
+        "_yielded_at",
         "broker",
         "events",
         "leader_epoch",
@@ -84,6 +85,8 @@ class Partition:
         """A leader epoch and an offset: from that epoch on, no leader counts on our records from that offset on."""
         self._compared_in = -1
         """The leader epoch in which the leader compares logs, so that a damaged follower fetches from its real end."""
+        self._yielded_at: tuple[int, int] | None = None
+        """The last epoch and the end of our log when a recovery last chose another leader."""
         self._counted = False
         """Whether this process has led or fetched, so that a leader may count on its records."""
         self._leader_high_watermark = 0
@@ -107,7 +110,9 @@ class Partition:
             self._leader_high_watermark = 0
             self._leader_state = self._recovery = None
             if state.leader == self.broker:
-                self._recovery = UncleanRecovery(now, self.broker)
+                # Two replicas that have lost the same records would otherwise choose each other for ever.
+                has_yielded = self._yielded_at == (self._log.last_epoch, self._log.end_offset)
+                self._recovery = UncleanRecovery(now, self.broker, yields_ties=not has_yielded)
                 if not (self._log.incomplete or (state.recovering and not self.settings.unclean)):
                     self._begin_to_lead(now, state)
         elif self._leader_state is not None:
@@ -163,6 +168,7 @@ class Partition:
         if best is None:
             self.events.append(Poll())
         elif best != self.broker:
+            self._yielded_at = self._log.last_epoch, self._log.end_offset
             self._report_damage(state, ((best, self._alive(best) or 0),))
         else:
             if self._log.incomplete:

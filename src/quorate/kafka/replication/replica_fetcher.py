@@ -318,16 +318,17 @@ class ReplicaFetcher:
             return
         if self._sent - self._in_flight < fetch_state.moved_in and (records or error_code or diverging is not None):
             return  # This belongs to an earlier position. The response to the current one follows.
-        start = own.start_offset
+        start, was_truncating = own.start_offset, own.truncating
+        repeats = diverging is not None and fetch_state.diverged == (position.leader_epoch, diverging)
         try:
             _check(row, self._manager.env)
-            applied = _apply(replica, position, row)
+            applied = _apply(replica, position, row, repeats)
         except KafkaError as error:
             log.warning("%s: cannot apply the fetch response of broker %d: %s", own.folder, self.leader, error)
             applied = False
-        if applied and diverging is not None:
-            before, fetch_state.diverged = fetch_state.diverged, (position.leader_epoch, diverging)
-            if before == fetch_state.diverged:
+        if diverging is not None and (applied or (own.truncating and not was_truncating)):
+            fetch_state.diverged = position.leader_epoch, diverging
+            if repeats:
                 log.warning(
                     "%s: broker %d reports the same divergence again; a batch there may have a damaged "
                     "leader epoch, at or after offset %d",
@@ -396,11 +397,15 @@ def _check(row: ReceivedRow, env: Environment) -> None:
         check_offset("end of the diverging epoch", diverging[1], 0, env.wall_ms)
 
 
-def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow) -> bool:
-    """Apply the leader's response to our log. Return whether to fetch again immediately. Raises KafkaError."""
+def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow, repeats: bool) -> bool:
+    """Apply the leader's response to our log. Return whether to fetch again immediately. Raises KafkaError.
+
+    ``repeats`` says that the leader has reported this divergence before, so the records after it are the leader's own.
+    """
     own = replica.log
     _, code, high_watermark, log_start, diverging, records = row
     error = ErrorCode(code) if code else _NO_ERROR
+    committed = own.high_watermark
     action, offset = replica.partition.on_fetch_response(
         position, error, high_watermark, log_start, None if diverging is None else DivergingEpoch(*diverging)
     )
@@ -418,7 +423,12 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
         # If nothing was appended, the batches are from a deposed leader, or too new. New metadata will resolve it.
         return own.end_offset != position.offset
     if action == FollowerAction.TRUNCATE:
-        own.truncate(offset)
+        # After a crash, the high watermark may be too low. A log that diverges from its start is another disk's.
+        is_acknowledged = offset < committed or offset <= own.start_offset
+        if is_acknowledged and not repeats and max(offset, own.start_offset) < own.end_offset:
+            own.set_aside(offset)
+        else:
+            own.truncate(offset)
     elif action == FollowerAction.TRUNCATE_FULLY:
         own.truncate_fully(offset)
     elif action == FollowerAction.REPAIR and not own.volume.full:

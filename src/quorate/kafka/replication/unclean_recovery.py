@@ -27,9 +27,13 @@ def _rank(epoch: int, end: int) -> tuple[bool, bool, int, int]:
 
 
 class UncleanRecovery:
-    """The state of a leader epoch in which this broker is elected, but does not serve yet."""
+    """The state of a leader epoch in which this broker is elected, but does not serve yet.
 
-    def __init__(self, now: int, broker: int) -> None:
+    With ``yields_ties``, a damaged log gives way to one that ends at the same place.
+    """
+
+    def __init__(self, now: int, broker: int, *, yields_ties: bool = True) -> None:
+        self._yields_ties = yields_ties
         self._broker = broker
         self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT
         self._ends: dict[int, tuple[int, int, int]] = {}
@@ -64,7 +68,7 @@ class UncleanRecovery:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:
                 return False  # Its epoch is damaged, or it lacks committed records.
             if log.damaged and end == own:
-                return True
+                return self._yields_ties
             # A shorter log with a higher epoch may belong to an earlier leader, whose successor committed our older
             # records. That is impossible for the last epoch that had a leader. That epoch is two changes back, because
             # an epoch without a leader lies in between.

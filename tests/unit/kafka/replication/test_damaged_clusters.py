@@ -60,6 +60,7 @@ def test_repeatedly_diverging_follower_backs_off(caplog: pytest.LogCaptureFixtur
     reassign(nodes, 2, 1)
     nodes.advance(0.2)
     assert log_of(nodes, 1).segments.generation <= 3
+    assert sum(name.endswith(".damaged") for name in nodes.files(1).list("t-0")) <= len(RECORDS)
     assert "t-0: broker 2 reports the same divergence again" in caplog.text
 
 
