@@ -8,16 +8,15 @@ from collections.abc import Callable, Mapping, Sequence
 from logging import getLogger
 from typing import TYPE_CHECKING, NamedTuple
 
-from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
+from quorate.common.disk import Disk, LogDisk
 from quorate.common.environment import Environment
 from quorate.consensus.paxos.host import JOINING
 from quorate.errors import StorageError, UsageError
-from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, TEMPORARY, parse_folder
+from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
 from quorate.kafka.log.meta_properties import (
     PROPERTIES,
     MetaProperties,
     id_text,
-    pack_meta_properties,
     read_meta_properties,
 )
 from quorate.kafka.metadata.checkpoint import BOOTSTRAP
@@ -168,40 +167,19 @@ class StorageDirectories:
     """
 
     def __init__(self, env: Environment, disks: Disks, config: "ServerConfig", unusable: Mapping[str, str]) -> None:
-        self._env = env
-        self._config = config
         opened = {path: disks(path) for path in config.directories}
         found = Survey(lambda path: opened.get(path) or disks(path), config, unusable)
         found.require_startable()
         self.has_partitions = bool(found.with_partitions)
         self.cluster_id = found.cluster_id
         self.positions = found.positions
-        folders = {
-            path: StorageDirectory(path, disk, self._identity(found.identities.get(path)), found.failures.get(path))
-            for path, disk in opened.items()
-        }
+        folders = {}
+        for path, disk in opened.items():
+            # The id of a directory that cannot be read is unknown.
+            identity = found.identities.get(path) or MetaProperties(config.node_id, self.cluster_id, env.secret(16))
+            folders[path] = StorageDirectory(path, disk, identity, found.failures.get(path))
         self.logs = [folders[path] for path in config.log_dirs]
         self.metadata = folders[config.metadata_dir] if config.controller else None
-
-    def save_metadata_id(self, failed: Callable[[str], None]) -> None:
-        """Store the new id of ``metadata.log.dir``, if it has one, unless the broker does so as a log directory."""
-        folder = self.metadata
-        if folder is None or not folder.identity.changed or (self._config.broker and folder in self.logs):
-            return
-        temporary = PROPERTIES + TEMPORARY
-        write = Write(temporary, 0, [pack_meta_properties(folder.identity, self._env.wall_ms())])
-        folder.disk.submit(
-            [Remove(temporary), write, Sync(temporary), Rename(temporary, PROPERTIES), Sync("")],
-            lambda error: None if error is None else failed(str(error)),
-        )
-
-    def _identity(self, found: MetaProperties | None) -> MetaProperties:
-        """Return a directory's identity. As in Kafka, one that was formatted before Kafka 3.7 gets a random id."""
-        if found is not None and found.directory_id:
-            return found
-        identity = MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
-        identity.changed = True
-        return identity
 
 
 def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str]) -> str:

@@ -158,7 +158,6 @@ class KafkaNode:
 
     def start(self) -> None:
         """Start the node. Raises UsageError if a port is unavailable, StorageError or CorruptionError."""
-        self.folders.save_metadata_id(self._failed)
         self.metadata.start()
         if self.broker is not None:
             self.broker.start()

@@ -86,8 +86,13 @@ def format_node(
                 make_joiner(config, execute)
             elif disks(f"{root}/{member.FOLDER}").exists(JOINING):
                 execute(f"{root}/{member.FOLDER}", [Remove(JOINING), Sync("")])
-        execute(path, _write(PROPERTIES, pack_meta_properties(identity, now_ms)))
+        write_identity(path, identity, execute, now_ms)
     return found.unformatted
+
+
+def write_identity(path: str, identity: MetaProperties, execute: Execute, now_ms: int) -> None:
+    """Create or replace a directory's ``meta.properties``. Raises StorageError."""
+    execute(path, _write(PROPERTIES, pack_meta_properties(identity, now_ms)))
 
 
 def make_joiner(config: "ServerConfig", execute: Execute) -> None:

@@ -24,6 +24,8 @@ from quorate.kafka.log.meta_properties import MetaProperties, read_clean_shutdow
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.kafka.storage_format import write_identity
+from quorate.node.kafka.directories import execute
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -39,9 +41,9 @@ class Folder:
         self.loop = asyncio.new_event_loop()
         self.disk = FileDisk(str(path), self.loop)
         self.env = AsyncioEnvironment(self.loop)
-        found = read_meta_properties(self.disk)
-        self.identity = found or MetaProperties(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
-        self.identity.changed = found is None
+        self.identity = read_meta_properties(self.disk) or MetaProperties(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
+        if not self.disk.exists("meta.properties"):
+            write_identity(str(path), self.identity, execute, 0)
         self.was_clean = read_clean_shutdown(self.disk) is not None
         settings = LogConfig({name.replace("_", "."): value for name, value in values.items()})
         self.failures: list[str] = []

@@ -151,6 +151,7 @@ def test_two_histories_are_refused_until_the_operator_chooses(tmp_path: Path) ->
         # As if Apache Kafka had run without an export, and had created the second topic.
         theirs = export(node)
         shutil.copytree(ours, folder(node), dirs_exist_ok=True)
+        (folder(node) / "quorum-state").write_text(f'{{"leaderId":1,"leaderEpoch":{epoch(theirs)}}}')
         with pytest.raises(UsageError, match="two histories"):
             export(node)
         assert "two histories" in refusal(node)

@@ -181,7 +181,8 @@ def test_second_broker_is_refused_whether_the_first_runs_or_not(deployment: Depl
     first = deployment.broker(BROKER_ID=1001, ZOOKEEPER_SESSION_TIMEOUT_MS=40_000)  # No stall may end its session.
     deployment.registration(1001)
     (tmp_path / "copy").mkdir()
-    shutil.copy(first.data / f"{MARKER}1001", tmp_path / "copy")
+    for name in (f"{MARKER}1001", "meta.properties"):
+        shutil.copy(first.data / name, tmp_path / "copy")
     for twin in deployment.broker(BROKER_ID=1001), deployment.broker(LOG_DIRS=tmp_path / "copy"):
         twin.assert_refused("That broker is running")
     assert first.process.stop() == 0

@@ -44,10 +44,8 @@ from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.loader import CheckpointedState, load, pack_topic_id
 from quorate.kafka.log.manifest import Manifest
 from quorate.kafka.log.meta_properties import (
-    PROPERTIES,
     MetaProperties,
     pack_clean_shutdown,
-    pack_meta_properties,
     read_clean_shutdown,
 )
 from quorate.kafka.log.partition import PartitionLog
@@ -86,7 +84,7 @@ class LogDirectory:
     """A log directory.
 
     Args:
-        identity: Written to ``meta.properties`` if it has changed.
+        identity: The content of its ``meta.properties``.
         settings: Returns a topic's settings when its logs are opened.
         failed: Called once with the reason when the directory goes offline. From then on its logs fail with
             KAFKA_STORAGE_ERROR, and nothing is written. Other directories keep working.
@@ -217,8 +215,6 @@ class LogDirectory:
         yield volume.submit(
             Remove(CLEAN_SHUTDOWN), *[Remove(name) for name in names if name.endswith(TEMPORARY)], Sync("")
         )
-        if self.identity.changed:
-            yield from replace(volume, PROPERTIES, pack_meta_properties(self.identity, self._env.wall_ms()))
         checkpoints: list[Offsets] = []
         for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS, TOPIC_IDS):
             checkpoints.append(self._read_offsets(name))

@@ -18,7 +18,7 @@ class MetaProperties:
 
     ``cluster_id`` is the text from the file. ``directory_id`` has 16 bytes, which the file holds as 22 characters of
     URL-safe Base64. It is empty if Kafka before 3.7 wrote the file. ``version`` is 0 if a broker with ZooKeeper wrote
-    it; ``node_id`` may then be -1 for unknown. ``changed`` says that the file must be replaced with this identity.
+    it; ``node_id`` may then be -1 for unknown.
     """
 
     def __init__(self, node_id: int, cluster_id: str, directory_id: bytes, version: int = 1) -> None:
@@ -26,7 +26,6 @@ class MetaProperties:
         self.cluster_id = cluster_id
         self.directory_id = directory_id
         self.version = version
-        self.changed = False
 
 
 def read_meta_properties(disk: Disk) -> MetaProperties | None:

@@ -12,10 +12,12 @@ from quorate.common.environment import Environment, Listener
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.log.meta_properties import MetaProperties
 from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
 from quorate.kafka.security.principals import ANONYMOUS
+from quorate.kafka.storage_format import write_identity
 from quorate.node.kafka import directories, export_state
 from quorate.node.kafka.reserve import DiskReserve
 from quorate.node.ports import open_ports as exposure
@@ -81,11 +83,16 @@ class KafkaProcess:
         config.resolve = self._resolve
         self._lookups: set[asyncio.Task[resolver.Resolved]] = set()
         try:
-            directories.survey(config).require_startable()
+            found = directories.survey(config)
+            found.require_startable()
             self._lock_folders()
             self._check_addresses()
             if config.controller:
                 export_state.require_no_export(config.metadata_dir)
+            for path, identity in found.identities.items():
+                if not identity.directory_id and path not in self._unusable:  # It is from before Kafka 3.7.
+                    new = MetaProperties(config.node_id, found.cluster_id, directories.new_id())
+                    write_identity(path, new, directories.execute, env.wall_ms())
             self._reserves = [
                 DiskReserve(each) for each in config.log_dirs if config.broker and each not in self._unusable
             ]

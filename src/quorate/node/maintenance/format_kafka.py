@@ -49,8 +49,9 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
     if joins and is_alone and config.metadata_dir in found.unformatted:
         raise UsageError(f"{config.file}: controller.quorum.voters has no other controller whose cluster it could join")
     cluster_id = cluster_id or found.cluster_id
-    if not cluster_id and (joins or not config.controller):
-        raise UsageError(f"--cluster-id is missing, expected the cluster.id from the {PROPERTIES} of a controller")
+    # The refusal of an unformatted node has this placeholder.
+    if cluster_id == "ID" or (not cluster_id and (joins or not config.controller)):
+        raise UsageError(f"--cluster-id: expected the cluster.id from the {PROPERTIES} of a controller")
     cluster_id = cluster_id or directories.new_cluster_id()
     voters = directories.standalone(config) if is_dynamic and not joins else {}
     restrict_umask()

@@ -274,7 +274,8 @@ def test_every_variable_has_an_effect_or_is_reported(root: Path, is_mounted: boo
         except ConfigError as error:
             return str(error)
         assert "hidden" not in str(ignored.warnings)
-        return {each.key: each.value for each in image.settings}, image.cluster_id, image.scram_users, ignored.warnings
+        settings = {each.key: each.value for each in image.settings}
+        return settings, image.cluster_id, image.scram_users, image.formats_node, ignored.warnings
 
     users = {"KAFKA_CLIENT_USERS": "ann", "KAFKA_CLIENT_PASSWORDS": "a"}
     stores = {f"KAFKA_CFG_SSL_{name}_LOCATION": "/store" for name in ("KEYSTORE", "TRUSTSTORE")}

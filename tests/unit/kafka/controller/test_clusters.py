@@ -3,11 +3,9 @@
 from typing import Any
 
 import pytest
-from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CLUSTER_ID, CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce
 
-from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Write
 from quorate.common.time_units import MILLISECOND
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -17,6 +15,7 @@ from quorate.kafka.metadata.replay import MetadataRecord
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
+from quorate.kafka.storage_format import FormatPlan
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 
@@ -158,7 +157,9 @@ class ImportedCluster(Nodes):
     def start(self, node: int) -> None:
         folder = "data/__cluster_metadata-0"
         if (node, folder) not in self._files:
-            files = self._files[node, folder] = VirtualFiles(RandomStream(1, f"legacy {node}"), folder)
+            self.format(node, FormatPlan(CLUSTER_ID))
+            files = self.files(node, folder)
+            files.wipe()
             records = [
                 wire.Record(None, pack_metadata(name, 2 if name == "PartitionRecord" else 0, message))
                 for name, message in self._logs[node]

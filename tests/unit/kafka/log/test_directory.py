@@ -22,7 +22,7 @@ from quorate.kafka.log.file_names import (
     STRAY,
     TOPIC_IDS,
 )
-from quorate.kafka.log.meta_properties import MetaProperties, read_meta_properties
+from quorate.kafka.log.meta_properties import MetaProperties
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.settings import LogConfig
@@ -31,11 +31,11 @@ KEY = ("t", 0)
 BUSY = Schedule(initial_delay=5000, retention=5000, cleaner_backoff=5000, scrub_rate=0)
 
 
-def unopened(bench: Bench, identity: MetaProperties | None = None, **options: Any) -> LogDirectory:
+def unopened(bench: Bench, **options: Any) -> LogDirectory:
     """Replace the directory of a bench that has ended."""
     bench.env = VirtualTime(bench.scheduler, 1)
     bench.disk.open(lambda call: call())
-    identity = identity or MetaProperties(1, "cluster", bytes(16))
+    identity = MetaProperties(1, "cluster", bytes(16))
     settings = LogConfig(bench.values)
     bench.directory = LogDirectory(
         bench.env, bench.disk, identity, lambda topic: settings, bench.failures.append, **options
@@ -78,16 +78,6 @@ def test_log_that_was_moved_in_after_a_clean_shutdown_is_recovered() -> None:
     bench.files.remove(RECOVERY_POINTS)
     bench.write(path(0), bench.content(0) + batch()[:20])
     assert (bench.reopen().end_offset, bench.log().damaged) == (2, False)
-
-
-@pytest.mark.parametrize("changed", [False, True])
-def test_meta_properties_are_written_only_if_the_identity_has_changed(changed: bool) -> None:
-    bench, identity = Bench(), MetaProperties(2, "cluster", TOPIC_ID)
-    bench.stop()
-    identity.changed = changed
-    bench.wait(unopened(bench, identity).open)
-    found = read_meta_properties(bench.files.durable())
-    assert (found and found.node_id) == (2 if changed else None)
 
 
 def test_only_partition_directories_are_opened_and_only_deleted_ones_are_removed() -> None:
