@@ -82,8 +82,8 @@ class Consul(Servers):
         self.start(node)
 
     def shrink(self, node: int) -> None:
-        self.execute("quorate", "consul", "leave", f"-http-addr={self.address(node)}")
-        self.stop(node)
+        self._request(node, "PUT", "/v1/agent/leave")
+        self.must(lambda: not self.running(node), "the server has left")
         self.configure()
 
     def recover(self, survivor: int) -> None:

@@ -10,7 +10,7 @@ ITEM = re.compile(rb"(?:item|topic|single)-\d{4}")
 
 
 class Driver(ABC):
-    """A cluster whose volumes are real folders. A member's configuration file is not on a volume.
+    """A cluster whose volumes are real folders. The names of a member's files in ``root`` begin with its id.
 
     Attributes:
         members: The ids that the configuration files list. The operator changes it before it calls a method below.

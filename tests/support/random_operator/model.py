@@ -16,9 +16,10 @@ MEMBERS_MAX = 5
 _REPAIR_ROUNDS = 12
 _COMMAND = re.compile(r"`((?:quorate |kafka-|mv )[^`]+)`")
 _OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage|mv ")
+_GIVES_UP = re.compile(r"quorate rejoin |mv ")
 _FOUNDS = re.compile(r"--new-cluster|--standalone|--initial-controllers")
 _CHANGES_MEMBERS = re.compile(r"quorate member |kafka-metadata-quorum")
-_RECOVER, _UNDO = "recover", "Undo the edit"
+_RECOVER, _UNDO, _CONFLICT = "recover", "Undo the edit", "two histories"
 """The remedies that are more than one command."""
 
 
@@ -79,6 +80,8 @@ class Operator:
         """The members that have not read their edited file yet."""
         self._forked: set[int] = set()
         """The members of a quorum that lacks an acknowledged item and cannot know it."""
+        self._best = 0
+        """During a repair, the member whose history is kept."""
 
     def __enter__(self) -> Self:
         try:
@@ -321,6 +324,9 @@ class Operator:
             self.mount(node)
         for node in sorted(self._stale):
             self.stop(node)
+        replicated = {item for item in self.acknowledged if not item.startswith("single")}
+        held = {node: len(self.volumes.mounted_items(node) & replicated) for node in driver.members}
+        self._best = max(held, key=lambda node: (held[node], node not in self._damaged))
         done = self._follow_until_green()
         if self._added:
             driver.rebalance()
@@ -359,7 +365,7 @@ class Operator:
                 driver.settle()
                 if driver.green():
                     return done
-            done += self._follow(self._advice())
+            done += self._follow(self._advice(), again=_CONFLICT in done)
         raise AssertionError(f"the remedies do not help: {done}")
 
     def _has_exited(self) -> bool:
@@ -374,7 +380,12 @@ class Operator:
             if 2 * len(mistaken) >= len(self.driver.members) and re.search(self.driver.lost_quorum, text):
                 advice[node] = _RECOVER
             for command in reversed(_COMMAND.findall(text)):
-                if _OFFLINE.match(command):
+                if _GIVES_UP.match(command):
+                    if _CONFLICT in text and mistaken:
+                        advice[node] = f"{_CONFLICT}: {command}"
+                    elif node in mistaken - {self._best}:
+                        advice[node] = command
+                elif _OFFLINE.match(command):
                     if node in mistaken and not _FOUNDS.search(command):
                         advice[node] = command
                 elif self._edited and _CHANGES_MEMBERS.match(command):
@@ -383,7 +394,7 @@ class Operator:
                 advice[node] = _UNDO
         return advice
 
-    def _follow(self, advice: dict[int, str]) -> list[str]:
+    def _follow(self, advice: dict[int, str], *, again: bool) -> list[str]:
         commands = {node: command for node, command in advice.items() if command != _RECOVER}
         if _UNDO in commands.values():
             self._undo_edit()
@@ -391,6 +402,11 @@ class Operator:
         if advice and not commands:
             self._recover()
             return [_RECOVER]
+        conflicts = [command for command in commands.values() if command.startswith(_CONFLICT)]
+        commands = {node: command for node, command in commands.items() if command not in conflicts}
+        if conflicts and not commands:
+            self._give_up(conflicts[0].partition(": ")[2], again=again)
+            return [_CONFLICT]
         for node, command in commands.items():
             if _OFFLINE.match(command):
                 self.stop(node)
@@ -398,6 +414,16 @@ class Operator:
             else:
                 self.driver.run(command)
         return list(commands.values())
+
+    def _give_up(self, command: str, *, again: bool) -> None:
+        """Run a command on all members of the second history at once. One that was only behind can be among them."""
+        if again:
+            self._forked = set(self.driver.members) - {self._best}
+        for node in self.driver.members:
+            self.stop(node)
+        root = f"{self.driver.root}/"
+        for node in sorted((self._damaged | self._forked) - {self._best}):
+            self.driver.run(re.sub(rf"{re.escape(root)}\d+", f"{root}{node}", command))
 
     def _undo_edit(self) -> None:
         for node in self.driver.members:
@@ -411,8 +437,7 @@ class Operator:
     def _recover(self) -> None:
         for node in self.driver.members:
             self.stop(node)
-        held = {node: len(self.volumes.mounted_items(node) & self.acknowledged) for node in self.driver.members}
-        self.driver.recover(max(held, key=lambda node: (held[node], node not in self._damaged)))
+        self.driver.recover(self._best)
 
 
 class Observer(Operator):
