@@ -39,13 +39,20 @@ tests:
   - name: a store without a leader, and a member behind the others
     interval: 30s
     input_series:
-      - {series: 'quorate_paxos_leader{job="kv", instance="one"}', values: "1x4 0x15"}
-      - {series: 'quorate_paxos_leader{job="kv", instance="two"}', values: "1x6 0x13"}
+      - {series: 'quorate_ready{job="kv", instance="one"}', values: "1x4 0x15"}
+      - {series: 'quorate_ready{job="kv", instance="two"}', values: "1x6 0x13"}
       - {series: 'quorate_paxos_decided_index{job="kv", instance="one"}', values: "50000x20"}
       - {series: 'quorate_paxos_applied_index{job="kv", instance="one"}', values: "50000x20"}
       - {series: 'quorate_paxos_decided_index{job="kv", instance="two"}', values: "100x20"}
       - {series: 'quorate_paxos_applied_index{job="kv", instance="two"}', values: "100x20"}
     alert_rule_test:
+      - eval_time: 4m
+        alertname: MemberNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kv, instance: one}
+            exp_annotations:
+              summary: "kv: one runs, but no quorum confirms it, or it is catching up"
+              action: "`quorate status` gives the reason and the remedy. Stop no other member meanwhile."
       - {eval_time: 3m, alertname: StoreWithoutLeader}
       - eval_time: 5m
         alertname: StoreWithoutLeader

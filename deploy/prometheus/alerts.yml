@@ -12,6 +12,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} is not responding"
           action: "Check its log. The service stays available while a majority of the members is up."
+      - alert: MemberNotReady
+        expr: quorate_ready == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} runs, but no quorum confirms it, or it is catching up"
+          action: "`quorate status` gives the reason and the remedy. Stop no other member meanwhile."
       - alert: InternalErrors
         expr: increase(quorate_internal_errors_total[5m]) >= 3
         labels: {severity: critical}
@@ -35,6 +42,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no leader and cannot serve requests"
           action: "Start a majority of the members, and check that their quorum and election ports are reachable."
+      - alert: TwoEnsembles
+        expr: sum by (job) (quorate_role{role=~"leader|standalone"}) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has {{ $value }} leaders, whose clients see different data"
+          action: "Run `quorate status` with all members, and stop those of the wrong ensemble."
       - alert: FollowerMissing
         expr: synced_followers - synced_non_voting_followers < quorum_size - 1
         for: 2m
@@ -72,7 +86,7 @@ groups:
   - name: kv
     rules:
       - alert: StoreWithoutLeader
-        expr: max by (job) (quorate_paxos_leader) == 0
+        expr: max by (job) (quorate_ready{job="kv"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:

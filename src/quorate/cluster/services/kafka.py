@@ -215,7 +215,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     health, found = Health.find(frames[0]) if frames else None, _metadata(frames)
     build = build_after(b"quorate_build_", frames[0]) if frames else "-"
     if health is not None and (health.problem or len(frames) == 1):
-        # A controller listener closes the connection at the Metadata request.
+        # A controller listener closes the connection after the first response.
         return "" if health.problem else "controller", *["-"] * 5, build
     if found is None:
         return None

@@ -129,7 +129,7 @@ def _health(responses: Sequence[bytes]) -> Health:
     mode = fields(responses[1].decode(errors="replace")).get("Mode")
     health = Health.find(responses[1]) or Health()
     if mode == "read-only":
-        return health._replace(problem="it has no quorum. Start the other members, and check the network between them")
+        return health if health.problem else Health("it has no quorum. Start the other members, and check the network")
     view = {MODE: "standalone" if mode == "standalone" else "ensemble", **health.view}
     return health._replace(view=view, leads=mode in ("leader", "standalone"))
 

@@ -152,6 +152,8 @@ class Dispatcher:
                 ],
             }
         )
+        if self._node is None and request.frame == KAFKA_REQUEST:
+            request.connection.close()  # The rest of the probe is for brokers, and would cause a warning.
 
     def _health_features(self, request: Request) -> list[Message]:
         """Report the build and the health as features, only to ``quorate status``. No field of the protocol fits."""

@@ -48,11 +48,12 @@ def execute(
         return f"{name} is not executed because it is not in the whitelist.\n".encode()
     if word == b"stmk":
         return _set_trace_mask(view, argument)
+    if word == b"srvr" and argument == ZOOKEEPER_ARGUMENT:
+        text = _srvr(view) if view.serving else NOT_SERVING + "\n"
+        return f"{text}{view.health().marked()}\n".encode()
     if not view.serving:
         alternative = _WHEN_NOT_SERVING.get(word)
         return (NOT_SERVING + "\n" if alternative is None else alternative(view)).encode()
-    if word == b"srvr" and argument == ZOOKEEPER_ARGUMENT:
-        return f"{_srvr(view)}{view.health().marked()}\n".encode()
     if word in _CONNECTION_LIST_HANDLERS:
         return _CONNECTION_LIST_HANDLERS[word](view, secure).encode()
     return _HANDLERS[word](view).encode()
