@@ -151,12 +151,25 @@ def test_joiners_begin_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     assert str(group[2].problem).endswith("Restore a backup")
 
 
-def test_founders_that_have_met_a_log_follow_it_and_never_begin_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_founders_that_have_met_a_log_begin_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch).founded()
+    group.kill(2, 3)
+    group.until(lambda: not group.world.leader())
+    for sid in (2, 3):
+        group.replace(sid, joiner=False)
+    group.start(2, 3)
+    group.until(lambda: all(group.world.volumes(sid)[0].durable().exists(JOINING) for sid in (2, 3)))
+    group.kill(1)
+    assert not group.happens(group.world.leader)
+    group.kill(2, 3)
+    group.start(2, 3)
+    assert not group.happens(group.world.leader)
+
+
+def test_founders_that_a_cluster_does_not_list_get_its_log(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(monkeypatch, 1).founded()
     group.listed[2] = group.listed[3] = (1, 2, 3)
-    group.kill(1)
-    group.listed[1] = (1, 4)
-    group.start(1, 2, 3)
+    group.start(2, 3)
     group.until(lambda: group.has(2, b"kept") and group.has(3, b"kept") and "not a member" in str(group[2].problem))
     assert all(group.world.volumes(sid)[0].durable().exists(JOINING) for sid in (2, 3))
 
