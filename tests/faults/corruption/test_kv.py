@@ -6,15 +6,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.faults.corruption import paxos
 from tests.faults.corruption.damage import remove
 from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Outcome, parameters
-from tests.faults.corruption.paxos import MATRIX, SHORT, PaxosService
+from tests.faults.corruption.paxos import SHORT, PaxosService
 from tests.support.corruption import swap_in
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ServerProcess
 
 from quorate.kv.client.sync import Client
 
+MATRIX = {**paxos.MATRIX, (".", "delete"): (remove, Outcome.REFUSES, "is not formatted")}
 NEW = 4
 VALUE = b"v" * 200
 IN_MAKE_TEST = (
@@ -50,7 +52,7 @@ class Store(PaxosService):
 
     def serves(self, replica: int) -> bool:
         status = self.cluster.status(replica)
-        return status is not None and status["leader"] in self._processes and self.process(status["leader"]).alive
+        return status is not None and not status["health"]["problem"] and self.process(status["leader"]).alive
 
     def _client(self, replica: int) -> Client:
         return Client([self.cluster.client_address(replica)], timeout=TIMEOUT)

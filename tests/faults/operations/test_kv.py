@@ -1,32 +1,97 @@
 """The operator matrix for the key-value store."""
 
 import os
+import re
+import shlex
+import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
 from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
-from tests.faults.corruption.test_kv import Store
-from tests.faults.operations.matrix import CURRENT, OperatedService, rows
-from tests.support.kv_cluster import format_store
+from tests.faults.corruption.test_kv import VALUE, Store
+from tests.faults.operations.matrix import CURRENT, OLD, ROWS, OperatedService, rows
+from tests.support.kv_cluster import KvCluster, format_store
 from tests.support.processes import wait_until
 
-IN_CI = ("empty on one while one is down", "from another cluster")
+IN_CI = ("empty on one", "empty on two while one runs", "from another cluster")
 
 
 class OperatedStore(OperatedService, Store):
     waiting = "waiting for member 3"
     swapped = "belongs to member"
 
+    def rejoin_arguments(self, replica: int) -> list[str]:
+        return ["kv", str(self.root / f"{replica}.toml")]
+
     def empty(self, *replicas: int) -> None:
         """Also format the directories as founders, as a careless script would."""
-        super().empty(*replicas)
+        self.unmount(*replicas)
         for replica in replicas:
             format_store(self.root / f"{replica}.toml")
 
-    def rejoin_arguments(self, replica: int) -> list[str]:
-        return ["kv", str(self.root / f"{replica}.toml")]
+    def unmount(self, *replicas: int) -> None:
+        super().empty(*replicas)
+
+    def follow(self, replica: int, command: str) -> None:
+        """Run the last command in the member's log that matches the pattern ``command``."""
+        *_, found = re.findall(f"`(quorate {command})`", self.process(replica).output())
+        subprocess.run([sys.executable, "-m", *shlex.split(found)], check=True, timeout=TIMEOUT)
+
+    def replace_disks(self, *replicas: int) -> None:
+        for replica in replicas:
+            self.unmount(replica)
+            assert not self.starts(replica)
+            assert not list(self.folder(replica).iterdir()), "a refusal writes nothing"
+            self.follow(replica, "format [^`]* --join")
+
+    def health(self, replica: int) -> int:
+        with closing(HTTPConnection(self.cluster.http(replica), timeout=TIMEOUT)) as connection:
+            connection.request("GET", "/health")
+            return connection.getresponse().status
+
+
+def empty_on_one(store: OperatedStore) -> None:
+    store.replace_disks(1)
+    store.recover()
+    wait_until(lambda: store.health(1) == 200, TIMEOUT, "the member is healthy")
+    store.stop(1)
+    store.mount(CURRENT, 1)
+    store.recover()
+
+
+def empty_on_one_while_one_is_down(store: OperatedStore) -> None:
+    store.replace_disks(1)
+    store.mount(OLD, 2)
+    assert store.starts(1)
+    assert store.starts(2)
+    wait_until(lambda: store.logged(2, store.waiting), TIMEOUT, "the member says what it waits for")
+    assert not store.serves(2)
+    store.recover()
+
+
+def empty_on_two_while_one_runs(store: OperatedStore) -> None:
+    store.replace_disks(1, 2)
+    assert all(map(store.starts, REPLICAS))
+    wait_until(lambda: store.logged(3, "quorate restore"), TIMEOUT, "the survivor names the remedy")
+    assert [*map(store.health, REPLICAS)] == [503] * 3
+    store.kill_all()
+    for replica in (1, 2):
+        arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.folder(3)}/data"]
+        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT)
+    store.follow(3, "restore [^`]*")
+    assert list(store.folder(3).glob("data/set-aside-1/journal/*"))
+    store.recover()
+
+
+OWN_ROWS: dict[str, Callable[[OperatedStore], None]] = {
+    row.__name__.replace("_", " "): row
+    for row in (empty_on_one, empty_on_one_while_one_is_down, empty_on_two_while_one_runs)
+}
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +102,33 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OperatedStore]:
 
 @pytest.mark.parametrize("row", rows(IN_CI))
 def test_no_acknowledged_write_is_lost(store: OperatedStore, row: str) -> None:
-    store.run_row(row)
+    store.run_steps(OWN_ROWS.get(row, ROWS[row]))
+
+
+def test_copy_on_other_ports_refuses_until_it_was_moved(store: OperatedStore, tmp_path: Path) -> None:
+    store.restore(*REPLICAS)
+    with KvCluster(tmp_path, started=False) as copy:
+        for replica in REPLICAS:
+            shutil.copytree(
+                store.copy_of(CURRENT, replica), tmp_path / f"kv/{replica}", ignore=lambda *_: ["admin.sock"]
+            )
+        try:
+            store.start(*REPLICAS)
+            refusal = subprocess.run(copy.command(1), capture_output=True, text=True, timeout=TIMEOUT)
+            assert refusal.returncode == 2
+            assert f"`quorate member move {tmp_path}/1.toml`" in refusal.stderr
+            for replica in REPLICAS:
+                move = [sys.executable, "-m", "quorate", "member", "move", copy.command(replica)[-1]]
+                subprocess.run(move, check=True, timeout=TIMEOUT)
+                copy.start(replica)
+            with copy.client() as client:
+                assert {item.key for item in client.list("item-")} == store.acknowledged
+                client.put("item-of the copy", VALUE)
+            store.check(*REPLICAS)
+            assert store.names(1) == store.acknowledged
+            assert not any(store.logged(replica, "two histories|also claims") for replica in REPLICAS)
+        finally:
+            store.kill_all()
 
 
 def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:

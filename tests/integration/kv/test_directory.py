@@ -70,7 +70,7 @@ def test_moved_addresses_have_priority_until_the_log_has_all_of_them(config: KvC
     with pytest.raises(UsageError, match="expected those of the cluster: 1, 2, 3"):
         directory.move(config._replace(members=members(1, 2, host="new")))
     config = config._replace(members=members(1, 2, 3, host="new"))
-    assert directory.move(config)
+    directory.move(config)
     assert log(config, members(1, 2, host="new") + members(3)).moved
     assert not log(config, config.members).moved
 

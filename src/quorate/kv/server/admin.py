@@ -15,7 +15,7 @@ The query parameter ``timeout_ms`` of a membership change limits how long a new 
 s). Any member accepts a change and forwards it to the leader. While there is no leader, it responds with 503.
 
 The socket's file permissions are the only access control: the member's own user may do all of this. The public HTTP
-port serves only ``status``.
+port serves only ``status``, and ``/health``.
 """
 
 import struct
@@ -48,6 +48,7 @@ PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
 """The last segment of the path that exposes all data."""
 STATUS = f"{PREFIX}status"
+HEALTH = "/health"
 _CHANGE_TIMEOUT = 30 * SECOND
 
 
@@ -79,6 +80,13 @@ class AdminApi:
     def status(self, request: Request) -> Response:
         """Serve ``status``. It is harmless, so the public HTTP port serves it too."""
         return json_response(self._status()) if request.method == "GET" else method_not_allowed("GET")
+
+    def health(self, request: Request) -> Response:
+        """Respond with 200 if the member is ready, and otherwise with 503 and the reason."""
+        if request.method != "GET":
+            return method_not_allowed("GET")
+        problem = self._host.problem
+        return json_response({}) if problem is None else error_response(503, problem)
 
     def _status(self) -> dict[str, object]:
         host = self._host

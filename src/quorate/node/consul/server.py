@@ -481,8 +481,9 @@ class ServerPart:
             os.path.join(self._folder, state.id, records.STORE),
             tuple([voter.store_member() for voter in voters]),
             cluster=state.cluster,
-            join=not founder,
+            joining=not founder,
             rejoin=records.set_aside_command(self._folder),
+            recover=f"If most servers have lost their data, follow {os.path.join(config.data_dir, RAFT)}/peers.info",
         )
         store = store._replace(election_timeout_ms=store.election_timeout_ms * config.raft_multiplier)
         return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store

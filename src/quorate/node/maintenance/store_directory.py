@@ -35,5 +35,5 @@ def move(file: str) -> str:
     config = nodeconfig.load(file)
     directory.check_owner(config)  # The lock would create a missing directory.
     with locked(config):
-        moved = directory.move(config)
-    return f"{config.data_dir}: {'the next start uses' if moved else 'it already has'} the addresses in {file}"
+        directory.move(config)
+    return f"{config.data_dir}: the next start uses the addresses in {file}"

@@ -81,8 +81,8 @@ class KvConfig(NamedTuple):
     """The host names by which clients reach the node over HTTP, besides those in ``members``."""
     directory: str = ""
     """The id of the data directory. This field and the following ones do not come from the file."""
-    join: bool = False
-    """Whether a Consul server is still to be added."""
+    joining: bool = False
+    """Whether the member is a joiner, in a directory that is not formatted: that of a Consul server."""
     moved: bool = False
     """Whether the addresses in ``members`` have priority over those in the log."""
     rejoin: str = ""

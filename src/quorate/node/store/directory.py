@@ -21,11 +21,10 @@ from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import ConfigError, CorruptionError, UsageError
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.node.store.config import KvConfig
+from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.secret_files import describe_access_error
-from quorate.runtime.process import syscalls
 
 FILE: Final = "quorate.identity"
-NEW_FILE: Final = f"{FILE}.new"
 DATA: Final = (journal.FOLDER, snapshots.FOLDER, superblock.FILE)
 """The entries of the directory that hold a history."""
 
@@ -97,7 +96,7 @@ def read(config: KvConfig) -> Identity | None:
     return Identity(**json.loads(text))
 
 
-def create(config: KvConfig, *, joins: bool, restored: bool = False) -> Identity:
+def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:
     """Format the directory. A crash leaves it formatted or not, and the call can be repeated in the latter case.
 
     Args:
@@ -122,14 +121,13 @@ def create(config: KvConfig, *, joins: bool, restored: bool = False) -> Identity
     with _usable(config):
         for missing in [path for path in (*reversed(folder.parents), folder) if not path.exists()]:
             missing.mkdir(0o700 if missing == folder else 0o777, exist_ok=True)
-            _sync(missing.parent)
+            atomic_write.sync_rename(str(missing))
         if joins:
             (folder / JOINING).touch(0o600)
         else:
             (folder / JOINING).unlink(missing_ok=True)
-        _sync(folder)
+        atomic_write.sync_rename(str(folder / JOINING))
     _write(config, identity)
-    return identity
 
 
 def require_others(config: KvConfig) -> None:
@@ -138,8 +136,8 @@ def require_others(config: KvConfig) -> None:
         raise ConfigError("kv.members has no other member to join; list the members of the cluster", config.file)
 
 
-def move(config: KvConfig) -> bool:
-    """Accept the addresses in the file, and return whether any is new. The member must be stopped.
+def move(config: KvConfig) -> None:
+    """Accept the addresses in the file. The member must be stopped.
 
     Raises:
         UsageError: The directory is not this member's or cannot be written, or the file has other members than the log.
@@ -153,10 +151,8 @@ def move(config: KvConfig) -> bool:
             f" {', '.join(identity.logged[-1])}. List exactly these, and run {command(config, 'member move')} again",
             config.file,
         )
-    if listed == identity.listed:
-        return False
-    _write(config, identity._replace(listed=listed, moved=True))
-    return True
+    if listed != identity.listed:
+        _write(config, identity._replace(listed=listed, moved=True))
 
 
 def check(config: KvConfig) -> Identity:
@@ -257,21 +253,8 @@ def _other_addresses(config: KvConfig, sid: str, listed: dict[str, str], stored:
 
 
 def _write(config: KvConfig, identity: Identity) -> None:
-    folder = Path(config.data_dir)
     with _usable(config):
-        (folder / NEW_FILE).touch(0o600)
-        (folder / NEW_FILE).write_bytes(identity.pack())
-        _sync(folder / NEW_FILE)
-        (folder / NEW_FILE).replace(folder / FILE)
-        _sync(folder)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        syscalls.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        atomic_write.replace(os.path.join(config.data_dir, FILE), identity.pack(), 0o600)
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.errors import StorageError, UsageError
-from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
+from quorate.kv.server.admin import HEALTH, SOCKET, STATUS, AdminApi
 from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
@@ -31,6 +31,7 @@ from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
 from quorate.node.store.tls import NodeTls
 from quorate.runtime import loop
+from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
 from quorate.runtime.disk.secret_files import KeyFile
@@ -152,12 +153,11 @@ class KvProcess:
         tls = self._tls = NodeTls(env, config.tls)
         identity = self._identity = directory.check(config)
         self._warning = ""
-        advice = directory.restore_advice(config if identity.logged else config._replace(data_dir="SURVIVOR_DATA_DIR"))
         member = config._replace(
             directory=identity.directory,
             moved=identity.moved,
             rejoin=directory.command(config, "rejoin kv").strip("`"),
-            recover=f"If most members have lost their data for good, choose the one with the longest log, {advice}",
+            recover=self._recovery_advice(),
         )
         store = self._store = StorePart(env, tls.members, member, Backlog(env), self._role_changed)
         assert store.host is not None
@@ -178,6 +178,12 @@ class KvProcess:
             raise
         exposure.warn(open_ports(config))
 
+    def _recovery_advice(self) -> str:
+        if not self._identity.logged:
+            return "If the cluster does not have this member yet, add it. Otherwise see the status of the others"
+        advice = directory.restore_advice(self._config)
+        return f"If most members have lost their data for good, and this one has the longest log, {advice}"
+
     def _role_changed(self, role: str) -> None:
         """Report the role, and record the members of the log in the directory's identity."""
         self._env.report_role(role)
@@ -188,7 +194,8 @@ class KvProcess:
             return
         identity = self._identity.having_logged(chosen)
         if identity != self._identity:
-            self._identity, new = identity, directory.NEW_FILE
+            self._identity, new = identity, directory.FILE + atomic_write.NEW
+            host.settings.recover = self._recovery_advice()
             self._store.disks[1].submit(
                 [Remove(new), Write(new, 0, [identity.pack()]), Sync(new), Rename(new, directory.FILE), Sync("")],
                 self._written,
@@ -205,6 +212,8 @@ class KvProcess:
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS:
             return self._administration.status(request)
+        if request.path == HEALTH:
+            return self._administration.health(request)
         return self._metrics(request) if request.path == PATH else not_found()
 
     def _administer(self) -> None:
@@ -235,7 +244,7 @@ def open_ports(config: KvConfig) -> Iterator[OpenPort]:
 def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
     return HostSettings(
         config.sid,
-        [member for member in config.members if not config.join or member.sid != config.sid],
+        config.members,
         config.address("peer"),
         cluster=config.cluster,
         accept_quorum=config.accept_quorum,
@@ -250,6 +259,7 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         folder=config.data_dir,
         keys=keys,
         directory=config.directory,
+        joining=config.joining,
         override_addresses=config.moved,
         rejoin=config.rejoin,
         recover=config.recover,
