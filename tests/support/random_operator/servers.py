@@ -19,7 +19,7 @@ from tests.support.random_operator.system import Process, System
 HOST = "127.0.0.1"
 ATTEMPT_S = 1.0
 """The timeout of one read or write. A cluster without a quorum uses it up."""
-_PROBES = re.compile(r"^.*(invalid frame size|request too short).*\n", re.MULTILINE)
+_PROBES = re.compile(r"^.*(frame size|a frame of|request too short|unknown kind).*\n", re.MULTILINE)
 """What a member logs when ``quorate status`` tries the protocols of other services."""
 _STOP_S = 10.0
 """The time until a member that was told to stop is killed. Apache's last Kafka node waits for a controller."""

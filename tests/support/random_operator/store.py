@@ -78,10 +78,11 @@ class Store(Servers):
     def recover(self, survivor: int) -> None:
         backup = self.root / "survivor"
         corruption.copy(self.volume(survivor, "data"), backup)
-        for node in self.members:
-            if node != survivor:
-                self.execute("quorate", "rejoin", "kv", self.file(node))
-            source = self.volume(node, "data") if node == survivor else backup
-            self.execute("quorate", "restore", "kv", self.file(node), source, f"--restored={self._restored}")
+        with self.system.links_closed():
+            for node in self.members:
+                if node != survivor:
+                    self.execute("quorate", "rejoin", "kv", self.file(node))
+                source = self.volume(node, "data") if node == survivor else backup
+                self.execute("quorate", "restore", "kv", self.file(node), source, f"--restored={self._restored}")
         self._restored += 1
         shutil.rmtree(backup)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -37,6 +37,8 @@ class System:
     """Seconds for which a red cluster is left alone after a step."""
 
     def __init__(self) -> None:
+        self._links: dict[int, tuple[int, int]] = {}
+        """The target and the rate of each slow link, by its port."""
         self._listeners: list[socket.socket] = []
 
     def pause_s(self, waited_s: float) -> float:
@@ -60,15 +62,30 @@ class System:
 
     def slow_link(self, port: int, bytes_per_s: int) -> int:
         """Return a port whose connections lead to ``port``, each at a limited rate."""
-        listener = socket.create_server(("127.0.0.1", self.free_port()))
-        self._listeners.append(listener)
-        threading.Thread(target=_accept, args=(listener, port, bytes_per_s), daemon=True).start()
-        return int(listener.getsockname()[1])
+        front = self.free_port()
+        self._links[front] = port, bytes_per_s
+        self._listen(front)
+        return front
+
+    @contextlib.contextmanager
+    def links_closed(self) -> Iterator[None]:
+        """Refuse connections meanwhile. A link otherwise accepts them even if its member is stopped."""
+        self._close_listeners()
+        yield
+        for front in self._links:
+            self._listen(front)
 
     def close(self) -> None:
-        for listener in self._listeners:
+        self._close_listeners()
+
+    def _listen(self, front: int) -> None:
+        self._listeners.append(socket.create_server(("127.0.0.1", front)))
+        threading.Thread(target=_accept, args=(self._listeners[-1], *self._links[front]), daemon=True).start()
+
+    def _close_listeners(self) -> None:
+        while self._listeners:
             # Unlike closing, this interrupts a blocked accept.
-            with listener, contextlib.suppress(OSError):
+            with self._listeners.pop() as listener, contextlib.suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)
 
 
