@@ -16,6 +16,7 @@ from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from lab.simulation.zookeeper.world import MemberIncarnation, World
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.zookeeper.persistence import term_file
 from quorate.zookeeper.persistence.term_file import PATH
 from quorate.zookeeper.persistence.txn_log import FOLDER
 from quorate.zookeeper.server.history_guard import HistoryGuard
@@ -166,6 +167,25 @@ def test_member_that_starts_a_moment_later_is_not_overruled(disks: str) -> None:
     world.run(1, 2, duration=100 * MILLISECOND)
     world.run(3)
     assert world.versions() == [6] * 3
+
+
+def test_snapshot_proves_a_commit_that_the_file_of_terms_has_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = OperatedWorld(1, snap_count=2)
+    world.run(1, 2, 3)
+    world.write(3)
+    images, original = [world.image(sid) for sid in (1, 2)], world.checker
+    world.rolled_back = deepcopy(original)
+    # The members are killed before the delayed write.
+    monkeypatch.setattr(term_file, "DELAY", 600 * SECOND)
+    world.write(6)
+    world.stop(1, 2, 3)
+    for sid, image in enumerate(images, 1):
+        world.mount(sid, image)
+    world.checker = world.rolled_back
+    world.run(1, 2)
+    world.checker = original
+    world.run(3)
+    assert "two histories" in world.refused[1]
 
 
 def test_disk_of_another_ensemble_stops_only_its_member() -> None:

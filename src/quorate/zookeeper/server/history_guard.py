@@ -65,8 +65,11 @@ class HistoryGuard:
         self.conflicts: dict[int, int] = {}
         """The zxid of the fork, for each connected member that has another history."""
 
-    def recover(self, last: int, current_epoch: int, written: Done) -> None:
-        """Read the file, given the last durable zxid and the epoch. ``written`` gets the result of each write."""
+    def recover(self, snapshot: int, last: int, current_epoch: int, written: Done) -> None:
+        """Read the file, given the snapshot's zxid, the last durable one, and the epoch.
+
+        ``written`` gets the result of each write.
+        """
         self._written = written
         terms, end = self._file.read()
         alone = bool(terms) and not terms[-1].voters and terms[-1].epoch == epoch_of(last)
@@ -76,6 +79,8 @@ class HistoryGuard:
             return  # an Apache server may have used the directory since
         self._terms = terms
         self._established = epoch_of(last) == terms[-1].epoch
+        if epoch_of(snapshot) == terms[-1].epoch and snapshot & LAST_COUNTER:
+            end = max(end, snapshot)  # The file is written after a delay, but a snapshot has only committed zxids.
         if end <= last or (epoch_of(end) == epoch_of(last) and last & LAST_COUNTER):
             self._end = min(end, last)
 

@@ -206,7 +206,7 @@ class ZooKeeperMember(Driver):
                 log.warning("%s", self.problem)
         if histories is not None:
             last = max(store.last_zxid, 0 if self.peer is None else self.peer.replica.lost % EVERYTHING)
-            histories.recover(last, recovered.current_epoch, self._written(lambda: None))
+            histories.recover(base, last, recovered.current_epoch, self._written(lambda: None))
         self.election_links = ElectionLinks(
             self._ports.members,
             config.my_id,
