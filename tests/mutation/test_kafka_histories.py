@@ -10,18 +10,31 @@ import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.unit.kafka import test_histories as directed
 from tests.unit.kafka.quorum import test_initial_state as imports
+from tests.unit.kafka.quorum import test_voters as voters
 
+from quorate.consensus.paxos.host import Host
 from quorate.consensus.terms import TermHistory
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.files.health import LogHealth
 from quorate.kafka.metadata.position import MetadataPosition
-from quorate.kafka.quorum import member
+from quorate.kafka.quorum import member, voter_changes
+from quorate.kafka.quorum.host import ControllerHost
 
 BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     "any-journal-is-imported": (
         Patch(member, "is_imported", lambda disk, epoch: bool(disk.list(""))),
         imports.test_controllers_may_start_alone_and_apache_may_run_in_between,
         r"\[\] == \['t1', 't2'\]",
+    ),
+    "copy-dials-the-original": (
+        Patch(ControllerHost, "dialled", Host.dialled),
+        partial(voters.test_copy_does_not_mix_with_the_original, (1,), dynamic=True),
+        "original",
+    ),
+    "any-file-changes-the-voters": (
+        Patch(voter_changes, "agreed_list", lambda voters, lists: max(lists.values(), key=len)),
+        voters.test_shrinking_to_one_needs_the_others_or_force,
+        "not met",
     ),
     "controllers-compare-nothing": (
         Patch(TermHistory, "fork", lambda self, other: 0),

@@ -340,6 +340,7 @@ class Broker:
             min(directory.broker_epoch for directory in online),
             self._node.folders.positions,
             self.replicas.log_dirs.min_leader_epoch(),
+            config.command("rejoin kafka-broker"),
         )
         self.lifecycle = BrokerLifecycleManager(
             self.env,

@@ -15,7 +15,9 @@ CONTROLLER_SILENCE_MAX: Final = 5 * SECOND  # Below broker.session.timeout.ms (9
 CONTROLLER_BACKOFF: Final = 20 * MILLISECOND  # Kafka's controller.quorum.retry.backoff.ms.
 """The delay before a request that no controller accepted is retried, unless a new leader appears first."""
 ERROR_BACKOFF: Final = 1 * SECOND  # Long enough that a lasting error causes little load.
-"""The delay before a node tries again to join the quorum, to report its log directories, or to use a state log."""
+"""The delay before a node tries again to report its log directories, or to use a state log."""
+VOTERS_INTERVAL: Final = 500 * MILLISECOND  # Short against the restart of a node, which each edit of a file needs.
+"""The interval at which a controller compares the files' voters with the stored ones, or looks for the quorum."""
 INITIAL_STATE_TIMEOUT: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
 """The timeout for fetching a voter's initial state."""
 

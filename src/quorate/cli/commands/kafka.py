@@ -86,6 +86,7 @@ class _Source:
             config.initial_topics = image.initial_topics
         words = [] if self._arguments.file is None else [self._arguments.file]
         words += [f"--override={each}" for each in self._arguments.override if not _is_secret(each)]
+        config.file_argument = self._arguments.file
         config.format_command = shlex.join(["quorate", "format", "kafka", *words])
         config.salvage = self._arguments.salvage
         for name in config.salvage:

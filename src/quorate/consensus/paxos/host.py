@@ -107,7 +107,7 @@ class HostSettings:
             adopts_best_log: If true, members that have lost their logs vote in an election in which all take part.
             rejoin: The command that sets a member's history aside, for messages.
             recover: A sentence that tells the operator what to do if most members have lost their logs.
-            add: A sentence that tells the operator how to add this member.
+            add: A sentence that tells the operator how to add this member. If empty, it is ready as an observer.
         """
         self.sid = sid
         self.members = tuple(members)
@@ -554,9 +554,9 @@ class Host(Driver):
             index = entries.decided.to_bytes(_INDEX_SIZE)
             self.send_item(sid, wire.ADDRESSES, [index, members.pack(entries.members_of(entries.decided))])
 
-    def _refresh_addresses(self) -> None:
+    def dialled(self) -> dict[int, tuple[str, int]]:
+        """Return the addresses at which this member looks for the others, by sid."""
         group = self.group
-        self._membership = group.membership()
         entries = group.peer.acceptor.log
         index, hinted = max(self._hints.values(), key=lambda hint: hint[0], default=(0, ()))
         known: dict[int, PaxosMember] = {}
@@ -575,6 +575,11 @@ class Host(Driver):
             address = self.settings.resolve(member).addresses.get(PEER, "")
             if is_host_port(address):
                 addresses[sid] = split_host_port(address)
+        return addresses
+
+    def _refresh_addresses(self) -> None:
+        self._membership = self.group.membership()
+        addresses = self.dialled()
         if addresses != self._addresses:
             self._addresses = addresses
             self.links.set_addresses(addresses)

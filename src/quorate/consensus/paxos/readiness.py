@@ -21,7 +21,7 @@ def problem(group: Group, name_of: Callable[[int], str], add: str, recover: str)
         doing = "fetching a snapshot from" if group.downloading else "catching up with"
         return f"it is {doing} {name_of(leader)}. Wait for that, and stop no other member"
     if sid not in log.sids:
-        return f"it is not a member of the cluster. {add}"
+        return f"it is not a member of the cluster. {add}" if add else None
     chosen = [member for member in log.members_of(log.decided) if member.sid == sid]
     if not chosen or not admission.is_recorded(chosen[0], peer.announced):
         return "it has no vote until the leader admits it, which needs a quorum of the others. Start all members"

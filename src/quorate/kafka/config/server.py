@@ -101,6 +101,8 @@ class ServerConfig:
         self.metadata_dir = metadata_dir or self.log_dirs[0]
         self.rack = rack
         self.file = file
+        self.file_argument: str | None = file
+        """The file as it was given on the command line, or None if the settings come from variables."""
         self.format_command = f"quorate format kafka {shlex.quote(file)}"
         """The start of the command that formats this node's directories, for messages."""
         self.initial_topics: Sequence[InitialTopic] = ()
@@ -140,6 +142,16 @@ class ServerConfig:
         """Return the value of a broker setting if it differs from Kafka's default, or else None."""
         value = self.get(name)
         return None if value == definitions.broker()[name].default else value
+
+    @property
+    def has_static_quorum(self) -> bool:
+        """Whether the file lists the voters. In a dynamic quorum (KIP-853), it has only addresses to look for them."""
+        get = self.values.get
+        return bool(get("controller.quorum.voters") or not get("controller.quorum.bootstrap.servers"))
+
+    def command(self, words: str) -> str:
+        """Return a ``quorate`` command that acts on this node's files, for messages."""
+        return f"quorate {words} {shlex.quote(self.file_argument)}" if self.file_argument else f"quorate {words}"
 
     def logins(self) -> tuple[Login | None, Login | None]:
         """Return this node's SASL credentials for brokers and for controllers, each None if it is not needed.

@@ -52,6 +52,7 @@ class RegistrationData:
         directories: The ids (16 bytes) of its log directories.
         positions: ``StorageDirectories.positions``.
         min_leader_epoch: 0, or if it has rejoined logs, the lowest leader epoch that their partitions may have.
+        rejoin: The command with which it accepts another history, for messages.
     """
 
     broker: int
@@ -62,6 +63,7 @@ class RegistrationData:
     previous_epoch: int
     positions: Mapping[str, MetadataPosition]
     min_leader_epoch: int
+    rejoin: str
 
 
 class BrokerLifecycleManager:
@@ -282,7 +284,7 @@ class BrokerLifecycleManager:
         self._failed(
             f"the metadata has two histories: {name} in {where or 'this broker'}, and {theirs} on the controllers,"
             " which may be restored from an older backup, or lack their volumes. Mount the right volumes, or run"
-            " `quorate rejoin kafka-broker FILE` to accept the controllers' history. Follow the runbook: a broker that"
+            f" `{self._registration.rejoin}` to accept the controllers' history. Follow the runbook: a broker that"
             " has not rejoined wins its partitions, however far it lags"
         )
 

@@ -1,7 +1,8 @@
 """Sends requests to the active controller, in this process or over the network. Implements ``ControllerClient``.
 
-A voter knows which node leads. Any other node, including a controller that has not joined yet, tries the controllers in
-turn. It stays with the first that does not respond with NOT_CONTROLLER.
+A controller waits until it knows which node leads. Any other node tries the controllers in turn, and stays with the
+first that does not respond with NOT_CONTROLLER. If the file and the quorum give different addresses for the leader,
+both are tried, because the file may be outdated, or the other address may be unreachable from here.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Timer
 from quorate.kafka.controller.versions import VERSIONS
+from quorate.kafka.metadata.image import NO_LEADER
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -31,6 +33,8 @@ class _Call:
         self.message = message
         self.callback = callback
         self.sent = False
+        self.turn = 0
+        """``ControllerChannel._turn`` when the request was last sent."""
         self.done = False
         self.timer: Timer | None = None
 
@@ -38,7 +42,7 @@ class _Call:
 class ControllerChannel:
     """Routes requests to the active controller, and retries them when the leadership moves.
 
-    ``voters`` are the controllers' addresses by node id. ``leader()`` returns the known leader, or NO_LEADER.
+    ``voters`` is ``ServerConfig.voters``. ``leader()`` returns the known leader, or NO_LEADER.
     ``catch_up(link, then)`` calls ``then`` when this node's image has the changes that the controller on ``link`` has
     acknowledged, or when that has failed.
     """
@@ -54,16 +58,17 @@ class ControllerChannel:
     ) -> None:
         self._env = env
         self._node = node
-        self._voters = dict(voters)
+        self._configured = sorted(voters.items())
+        self._reported: list[tuple[int, tuple[str, int]]] = []
         self._leader = leader
         self._own = own
         self._catch_up = catch_up
         self.moved: Callable[[], None] = lambda: None
-        self._links: dict[int, NodeConnection] = {}
+        self._links: dict[tuple[str, int], NodeConnection] = {}
         self._calls: dict[_Call, None] = {}
         """The requests without a response, in order."""
-        self._next_voter = 0
-        """Selects the voter to try while no leader is known."""
+        self._turn = 0
+        """Selects the address to try. It advances when a request has not reached the leader."""
         self._timer: Timer | None = None
         self._scheduled = False
         self._stopped = False
@@ -79,9 +84,15 @@ class ControllerChannel:
         self.send_pending()
 
     def update_voters(self, voters: Mapping[int, tuple[str, int]]) -> None:
-        """Replace the controllers' addresses with those that a controller has reported."""
-        if voters:
-            self._voters = dict(voters)
+        """Set the addresses that the quorum has stored."""
+        self._reported = sorted(voters.items())
+
+    def addresses(self, node: int = NO_LEADER) -> list[tuple[str, int]]:
+        """Return the known addresses of a controller, or those of all controllers if it has none."""
+        known = (*self._configured, *self._reported)
+        # Negative ids stand for controllers whose node ids are unknown.
+        own = [address for other, address in known if other == node >= 0]
+        return list(dict.fromkeys(own or [address for _, address in known]))
 
     def send_pending(self) -> None:
         """Send the waiting requests, because there may be a leader now."""
@@ -107,22 +118,16 @@ class ControllerChannel:
             own.request(call.api, message, lambda response: self._on_response(call, _complete(call.api, response)))
             return
         leader = self._leader()
-        # Negative ids stand for controllers whose node ids are unknown.
-        known = leader >= 0 and leader in self._voters
-        if not known and (own is None or self._node not in self._voters):
-            leader = sorted(self._voters)[self._next_voter % len(self._voters)]
-        if leader == self._node or leader not in self._voters:
+        if own is not None and leader in (NO_LEADER, self._node):
             self._back_off()
             return
-        call.sent = True
-        link = self._links.get(leader)
+        call.sent, call.turn = True, self._turn
+        addresses = self.addresses(leader)
+        address = addresses[self._turn % len(addresses)]
+        link = self._links.get(address)
         if link is None:
-            link = self._links[leader] = NodeConnection(
-                self._env,
-                self._voters[leader],
-                f"node-{self._node}",
-                lambda link: self._connection_closed(leader, link),
-                CONTROLLER_SILENCE_MAX,
+            link = self._links[address] = NodeConnection(
+                self._env, address, f"node-{self._node}", self._connection_closed, CONTROLLER_SILENCE_MAX
             )
 
         def on_response(response: Message | None) -> None:
@@ -136,9 +141,9 @@ class ControllerChannel:
 
         link.send_request(call.api, VERSIONS[call.api], call.message, on_response)
 
-    def _connection_closed(self, leader: int, link: NodeConnection) -> None:
-        if self._links.get(leader) is link:
-            del self._links[leader]
+    def _connection_closed(self, link: NodeConnection) -> None:
+        if self._links.get(link.address) is link:
+            del self._links[link.address]
             if not self._stopped:
                 self.moved()
 
@@ -147,7 +152,7 @@ class ControllerChannel:
             return
         if is_not_controller(response):
             call.sent = False
-            self._next_voter += 1
+            self._turn = max(self._turn, call.turn + 1)
             self._back_off()
         else:
             self._end(call, response)

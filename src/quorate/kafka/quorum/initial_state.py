@@ -20,6 +20,7 @@ may be killed or started alone in each:
 
 from collections.abc import Callable, Mapping
 from logging import getLogger
+from typing import TYPE_CHECKING
 
 from quorate.common.disk import Disk, Remove, Write
 from quorate.common.environment import Environment
@@ -31,6 +32,9 @@ from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.kraft_import import KraftMetadata, conflict
 from quorate.kafka.timings import INITIAL_STATE_TIMEOUT, METADATA_FETCH_BACKOFF
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
 
 log = getLogger(__name__)
 
@@ -47,21 +51,21 @@ def is_imported(disk: Disk, quorum_epoch: int) -> bool:
 
 
 class ImportCheck:
-    """A ``MetadataListener`` that ends the state *waiting* of a controller with the copy ``own`` in ``root``."""
+    """A ``MetadataListener`` that ends the state *waiting* of a controller with the copy ``own``."""
 
     def __init__(
-        self, own: KraftMetadata, quorum_epoch: int, root: str, disk: Disk, failed: Callable[[str], None]
+        self, own: KraftMetadata, quorum_epoch: int, config: "ServerConfig", disk: Disk, failed: Callable[[str], None]
     ) -> None:
         self._own: KraftMetadata | None = own
         self._quorum_epoch = quorum_epoch
-        self._root = root
+        self._config = config
         self._disk = disk
         self._failed = failed
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if self._own is None or image.offset < 0:
             return
-        problem, self._own = conflict(self._own, image, self._root), None
+        problem, self._own = conflict(self._own, image, self._config), None
         if problem:
             self._failed(problem)
         else:
@@ -71,7 +75,7 @@ class ImportCheck:
 class InitialState:
     """Finds the most advanced copy of Kafka's metadata among the voters.
 
-    ``own`` is this node's copy. ``voters`` are the addresses of all controllers, including this one. ``epoch`` is
+    ``own`` is this node's copy. ``voters()`` returns the addresses of all voters, including this one. ``epoch`` is
     the highest epoch of Kafka's quorum that this node has seen. It is positive if there is any trace of a cluster.
     ``is_connected`` returns whether a controller is known to run.
     """
@@ -80,7 +84,7 @@ class InitialState:
         self,
         env: Environment,
         node: int,
-        voters: Mapping[int, tuple[str, int]],
+        voters: Callable[[], Mapping[int, tuple[str, int]]],
         own: KraftMetadata | None,
         epoch: int,
         is_connected: Callable[[int], bool],
@@ -98,7 +102,7 @@ class InitialState:
     def find(self, found: SnapshotCallback) -> None:
         """Start the search on the leader. This cancels an earlier search."""
         self.stop()
-        self._search = _Search(self._env, self._node, self._voters, self, found)
+        self._search = _Search(self._env, self._node, self._voters(), self, found)
 
     def stop(self) -> None:
         if self._search is not None:

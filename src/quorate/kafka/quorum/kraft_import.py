@@ -7,15 +7,20 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from logging import getLogger
+from typing import TYPE_CHECKING
 
 from quorate.common.disk import Disk
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.metadata.checkpoint import Voter
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.replay import MetadataRecord, is_known, replay
 from quorate.kafka.protocol import KafkaError, unpack
 from quorate.kafka.protocol.batches import BatchHeader, batches, check_crc, records
 from quorate.kafka.protocol.messages import unpack_metadata
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
 
 log = getLogger(__name__)
 
@@ -44,8 +49,8 @@ class KraftMetadata:
         self.image = image
         self.epoch = 0
         self.end = 0
-        self.voters: dict[int, tuple[str, int]] = {}
-        """The voters' addresses, if the cluster was formatted with ``--standalone`` or ``--initial-controllers``."""
+        self.voters: dict[int, Voter] = {}
+        """The voters by node id, if the cluster was formatted with ``--standalone`` or ``--initial-controllers``."""
 
 
 def read(disk: Disk, cluster_id: str, parent: Disk | None = None) -> KraftMetadata | None:
@@ -88,8 +93,8 @@ def quorum_epoch(disk: Disk) -> int:
     return 0 if found is None else min(int(found[1]), _EPOCH_MAX)
 
 
-def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str | None:
-    """Return a message if ``image`` does not continue the history of the copy in ``root``, and otherwise None.
+def conflict(own: KraftMetadata | None, image: MetadataImage, config: "ServerConfig") -> str | None:
+    """Return a message if ``image`` does not continue the history of this node's copy, and otherwise None.
 
     A majority voted for the leader of the copy's last epoch, and an import takes its epoch from a majority. So a higher
     epoch proves that the leader was elected after the import, or that the import has not seen this cluster's data.
@@ -98,9 +103,10 @@ def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str 
         return None
     origin = f"was imported at epoch {image.kraft_epoch}" if image.kraft_epoch else "began as a new cluster"
     return (
-        f"{root}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and offset"
-        f" {own.end - 1}, but Quorate's {origin}, and reaches offset {image.offset}. Stop all nodes. To keep Apache"
-        " Kafka's, run `quorate rejoin` on every node. To keep Quorate's, move Apache Kafka's files away"
+        f"{config.metadata_dir}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and"
+        f" offset {own.end - 1}, but Quorate's {origin}, and reaches offset {image.offset}. Stop all nodes. To"
+        f" keep Apache Kafka's, run `{config.command('rejoin kafka-controller')}`, and rejoin every other"
+        " controller and every broker too. To keep Quorate's, move Apache Kafka's files away"
     )
 
 
@@ -155,7 +161,9 @@ class _Reader:
     def _voters(self, value: bytes) -> None:
         _, _, message = unpack(("VotersRecord",), bytes(2) + value)
         self.found.voters = {
-            voter["voter_id"]: (voter["endpoints"][0]["host"], voter["endpoints"][0]["port"])
+            voter["voter_id"]: Voter(
+                voter["endpoints"][0]["host"], voter["endpoints"][0]["port"], voter["voter_directory_id"]
+            )
             for voter in message["voters"]
             if voter["endpoints"]
         }

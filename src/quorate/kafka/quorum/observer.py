@@ -48,7 +48,6 @@ class MetadataObserver:
         self.leader = NO_LEADER
         self._env = env
         self._node = config.node_id
-        self._servers = list(config.voters.values())
         self._next_server = config.node_id
         """Selects the controller. Different brokers start with different ones."""
         self._link: NodeConnection | None = None
@@ -124,7 +123,8 @@ class MetadataObserver:
     def _connect(self) -> None:
         self._timer = None
         self._next_server += 1
-        server = self._servers[self._next_server % len(self._servers)]
+        servers = self.controllers.addresses()
+        server = servers[self._next_server % len(servers)]
         self._link = NodeConnection(
             self._env, server, f"node-{self._node}", self._connection_closed, timings.METADATA_FETCH_TIMEOUT
         )
@@ -153,12 +153,11 @@ class MetadataObserver:
         controllers = {row["node_id"]: (row["host"], row["port"]) for row in response["node_endpoints"]}
         if controllers:
             self.controllers.update_voters(controllers)
-            self._servers = list(controllers.values())
         leader = partition["current_leader"]["leader_id"]
         now = self._env.now()
         if leader != NO_LEADER:
             self._leader_seen_at = now
-        elif now - self._leader_seen_at >= timings.LEADERLESS_MAX and len(self._servers) > 1:
+        elif now - self._leader_seen_at >= timings.LEADERLESS_MAX and len(self.controllers.addresses()) > 1:
             assert self._link is not None
             self._link.abort()
             return

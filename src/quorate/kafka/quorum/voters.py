@@ -1,36 +1,30 @@
 """DescribeQuorum (versions 0 to 2), AddRaftVoter and RemoveRaftVoter (KIP-595, KIP-853).
 
-The requests use Raft's terms. Here they apply to the controllers' Paxos group.
+The requests use Raft's terms. Here they apply to the controllers' Paxos group. As in Kafka, the voters of a static
+quorum show no directory ids, and only an edit of the files changes them (``voter_changes``).
 """
 
 from collections.abc import Callable
 
-from quorate.common.address import split_host_port
+from quorate.common.address import is_host_port, join_host_port
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.consensus.paxos.members import DIRECTORY, PEER, PaxosMember
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
+from quorate.kafka.config.listeners import CONTROLLER_ID_MAX, VOTERS
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.log.meta_properties import id_from, id_text
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.quorum.host import ControllerHost
+from quorate.kafka.quorum.voter_changes import VoterChanges
 from quorate.kafka.timings import CONTROLLER_TIMEOUT
 
-DIRECTORY = "directory"
-"""The key under which an added member stores the id of its metadata directory, next to its address."""
 _UNKNOWN = bytes(16)
+_STATIC = f"The quorum is static. To change its voters, edit {VOTERS}, and restart the controllers."
 _MEMBER_BITS = 16
 """The number of low bits of a ballot that identify the member."""
-
-
-def addresses(host: Host) -> dict[int, tuple[str, int]]:
-    """Return the addresses of all controllers, by node id."""
-    found = {}
-    for member in host.group.peer.members:
-        found[node_of(member.sid)] = split_host_port(host.settings.resolve(member).addresses[PEER])
-    return found
 
 
 class QuorumApis:
@@ -40,10 +34,16 @@ class QuorumApis:
     """
 
     def __init__(
-        self, host: Host, image: MetadataImage, listener: str, progress: Callable[[], dict[int, tuple[int, int]]]
+        self,
+        host: ControllerHost,
+        changes: VoterChanges,
+        image: MetadataImage,
+        listener: str,
+        progress: Callable[[], dict[int, tuple[int, int]]],
     ) -> None:
         self._progress = progress
         self._host = host
+        self._changes = changes
         self._image = image
         self._listener = listener
 
@@ -62,20 +62,22 @@ class QuorumApis:
 
     # ---- members
 
-    def _member(self, node: int) -> PaxosMember | None:
-        members = self._host.group.peer.members
-        return next((member for member in members if member.sid == sid_of(node)), None)
-
     def _add(self, request: Message, callback: ResponseCallback) -> None:
         node, directory = request["voter_id"], id_text(request["voter_directory_id"])
-        found = [row for row in request["listeners"] if row["name"].upper() == self._listener]
+        rows = [row for row in request["listeners"] if row["name"].upper() == self._listener]
+        found = [join_host_port(row["host"], row["port"]) for row in rows]
         if self._reject_other_cluster(request, callback):
             return
         if not found:
             text = f"Add voter request didn't include the endpoint for the default listener {self._listener}"
             callback(_error(ErrorCode.INVALID_REQUEST, text))
-        elif self._member(node) is not None:
-            numbers = ", ".join(str(node_of(member.sid)) for member in self._host.group.peer.members)
+        elif self._changes.static_voters():
+            callback(_error(ErrorCode.UNSUPPORTED_VERSION, _STATIC))
+        elif not 0 <= node <= CONTROLLER_ID_MAX or not is_host_port(found[0]):
+            text = f"Expected a voter id from 0 to {CONTROLLER_ID_MAX}, and an endpoint with a host and a port."
+            callback(_error(ErrorCode.INVALID_REQUEST, text))
+        elif node in self._host.voters():
+            numbers = ", ".join(map(str, self._host.voters()))
             text = (
                 f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of "
                 f"voters [{numbers}]."
@@ -83,29 +85,28 @@ class QuorumApis:
             callback(_error(ErrorCode.DUPLICATE_VOTER, text))
         else:
             timeout = request["timeout_ms"] * MILLISECOND or CONTROLLER_TIMEOUT
-            member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
+            member = PaxosMember(sid_of(node), {PEER: found[0], DIRECTORY: directory})
             self._host.add_member(member, timeout, _completion(callback))
 
     def _remove(self, request: Message, callback: ResponseCallback) -> None:
         node, directory = request["voter_id"], request["voter_directory_id"]
-        member, host = self._member(node), self._host
+        member, host = self._host.voters().get(node), self._host
         if self._reject_other_cluster(request, callback):
             return
-        if member is None or directory != _directory(member):
+        if self._changes.static_voters():
+            callback(_error(ErrorCode.UNSUPPORTED_VERSION, _STATIC))
+        elif member is None or directory != _directory(member):
             text = f"Cannot remove voter ReplicaKey(id={node}, directoryId={id_text(directory)}) from the set of voters"
             callback(_error(ErrorCode.VOTER_NOT_FOUND, text))
         elif member.sid == host.settings.sid:
             self._resign(callback)
-        elif host.linked(member.sid) and node in self._image.brokers and not self._image.brokers[node].fenced:
-            text = f"Node {node} is also a broker, and gets its metadata only as a controller: stop it first."
-            callback(_error(ErrorCode.INVALID_REQUEST, text))
         else:
             host.remove_member(member.sid, CONTROLLER_TIMEOUT, _completion(callback))
 
     def _resign(self, callback: ResponseCallback) -> None:
         """Hand over the leadership, because a leader cannot remove itself. The request is retried on the new leader."""
         host = self._host
-        others = [member.sid for member in host.group.peer.members if host.linked(member.sid)]
+        others = [member.sid for member in host.voters().values() if host.linked(member.sid)]
         if not others:
             callback(_error(ErrorCode.INVALID_REQUEST, "The last controller cannot be removed."))
             return
@@ -128,56 +129,53 @@ class QuorumApis:
             return
         nodes = [
             {"node_id": node, "listeners": [{"name": self._listener, "host": host, "port": port}]}
-            for node, (host, port) in addresses(self._host).items()
+            for node, (host, port) in self._host.addresses().items()
         ]
         topics = [{"topic_name": TOPIC, "partitions": [self._partition()]}]
         callback({"error_code": ErrorCode.NONE, "topics": topics, "nodes": nodes})
 
     def _partition(self) -> Message:
-        """Describe the metadata partition. A voter's lag is counted in log entries, each of one or more records."""
-        host, peer = self._host, self._host.group.peer
-        end, last = self._image.offset + 1, peer.acceptor.log.last
-        now = host.env.wall_ms()
-        voters = []
-        for member in peer.members:
-            own = member.sid == host.settings.sid
-            lag = 0 if own or peer.leader is None else last - peer.leader.progress(member.sid)
-            last_contact = now if own or host.linked(member.sid) else -1
-            voters.append(
-                {
-                    "replica_id": node_of(member.sid),
-                    "replica_directory_id": _directory(member),
-                    "log_end_offset": max(end - lag, 0),
-                    "last_fetch_timestamp": last_contact,
-                    "last_caught_up_timestamp": last_contact if not lag else -1,
-                }
-            )
+        """Describe the metadata partition."""
+        host, is_static = self._host, bool(self._changes.static_voters())
+        voters = host.voters()
+        observers = {node: self._row(member, False) for node, member in host.connected().items() if node not in voters}
+        for broker, (offset, age) in self._progress().items():
+            if broker not in voters and broker in self._image.brokers:
+                observers.setdefault(broker, self._broker_row(broker, offset, age))
         return {
             "partition_index": 0,
             "error_code": ErrorCode.NONE,
             "leader_id": node_of(host.settings.sid),
             "leader_epoch": self.epoch,
-            "high_watermark": end,
-            "current_voters": voters,
-            "observers": self._observers(),
+            "high_watermark": self._image.offset + 1,
+            "current_voters": [self._row(member, is_static) for member in voters.values()],
+            "observers": [row for _, row in sorted(observers.items())],
         }
 
-    def _observers(self) -> list[Message]:
-        """Describe the broker-only nodes as of their last heartbeat, because they may fetch from any controller."""
-        rows = []
-        for broker, (offset, age) in sorted(self._progress().items()):
-            if self._member(broker) is None and broker in self._image.brokers:
-                last_contact = self._host.env.wall_ms() - age // MILLISECOND
-                rows.append(
-                    {
-                        "replica_id": broker,
-                        "replica_directory_id": _UNKNOWN,
-                        "log_end_offset": min(offset, self._image.offset) + 1,
-                        "last_fetch_timestamp": last_contact,
-                        "last_caught_up_timestamp": last_contact if offset >= self._image.offset else -1,
-                    }
-                )
-        return rows
+    def _row(self, member: PaxosMember, hides_directory: bool) -> Message:
+        """Describe a controller. Its lag is counted in log entries, each of one or more records."""
+        host, peer = self._host, self._host.group.peer
+        own = member.sid == host.settings.sid
+        lag = 0 if own or peer.leader is None else peer.acceptor.log.last - peer.leader.progress(member.sid)
+        last_contact = host.env.wall_ms() if own or host.linked(member.sid) else -1
+        return {
+            "replica_id": node_of(member.sid),
+            "replica_directory_id": _UNKNOWN if hides_directory else _directory(member),
+            "log_end_offset": max(self._image.offset + 1 - lag, 0),
+            "last_fetch_timestamp": last_contact,
+            "last_caught_up_timestamp": last_contact if not lag else -1,
+        }
+
+    def _broker_row(self, broker: int, offset: int, age: int) -> Message:
+        """Describe a broker-only node as of its last heartbeat, because it may fetch from any controller."""
+        last_contact = self._host.env.wall_ms() - age // MILLISECOND
+        return {
+            "replica_id": broker,
+            "replica_directory_id": _UNKNOWN,
+            "log_end_offset": min(offset, self._image.offset) + 1,
+            "last_fetch_timestamp": last_contact,
+            "last_caught_up_timestamp": last_contact if offset >= self._image.offset else -1,
+        }
 
 
 def _unknown(topic: Message) -> Message:
@@ -190,7 +188,7 @@ def _unknown(topic: Message) -> Message:
 
 
 def _directory(member: PaxosMember) -> bytes:
-    """Return a voter's directory id. It is all zeros for the initial voters."""
+    """Return a controller's directory id. It is all zeros for a founder that has never connected."""
     text = member.addresses.get(DIRECTORY)
     return id_from(text) if text else _UNKNOWN
 

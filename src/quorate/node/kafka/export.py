@@ -27,7 +27,7 @@ from quorate.consensus.paxos import offline
 from quorate.consensus.paxos.journal import Journal
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.controller.node_ids import node_of, sid_of
+from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.service import replay_entry
 from quorate.kafka.log.meta_properties import read_meta_properties
 from quorate.kafka.metadata.checkpoint import checkpoint, epoch_of, name_of
@@ -92,7 +92,7 @@ def _stage(top: FileDisk, theirs: FileDisk, loop: asyncio.AbstractEventLoop, con
     with closing(FileDisk(f"{root}/{FOLDER}", loop)) as ours:
         image, epoch = _read(ours, identity.cluster_id, config)
         copy = None if is_imported(ours, quorum_epoch) else kraft_import.read(theirs, identity.cluster_id)
-    if problem := kraft_import.conflict(copy, image, root):
+    if problem := kraft_import.conflict(copy, image, config):
         raise UsageError(problem)
     image, epoch = _agree(top, loop, config, image, epoch, quorum_epoch)
     end = image.offset + 1
@@ -164,7 +164,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
         replay_entry(image, payload)
     if image.offset < 0:
         raise _nothing_to_export(config.metadata_dir)
-    sids = sorted([member.sid for member in members] or map(sid_of, config.voters))
+    sids = [member.sid for member in members]
     nodes = [node_of(sid) for sid in sids]
     if 2 * len(config.voters.keys() & nodes) <= len(nodes):
         # A minority may lack committed entries.

@@ -15,6 +15,7 @@ from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_fold
 from quorate.kafka.metadata.position import unpack_position_file
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
+from quorate.kafka.quorum.initial_state import is_imported
 from quorate.kafka.storage_format import make_joiner
 from quorate.node.kafka.directories import execute, lock, survey
 from quorate.node.kafka.export_state import GUARD, require_no_export
@@ -79,7 +80,7 @@ def zookeeper(file: str) -> str:
 
 def kafka_controller(file: str | None) -> str:
     """Set aside a controller's metadata log, and rejoin its broker if needed. Return and raise as ``kv`` does."""
-    with _stopped_kafka(file, "controller") as config:
+    with stopped_kafka(file, "controller") as config:
         require_no_export(config.metadata_dir)
         log = os.path.basename(member.FOLDER)
         folder = f"{config.metadata_dir}/{kraft_import.FOLDER}"
@@ -91,19 +92,19 @@ def kafka_controller(file: str | None) -> str:
         if config.broker and _has_followed(config):
             _rejoin_logs(config)
         summary = _set_aside(folder, (log, GUARD))
-        if list(config.voters) != [config.node_id]:
+        if list(config.voters) != [config.node_id] and not _awaits_import(folder, log):
             make_joiner(config, execute)
         return summary
 
 
 def kafka_broker(file: str | None) -> str:
     """Let a broker accept the controllers' history. Return and raise as ``kv`` does."""
-    with _stopped_kafka(file, "broker") as config:
+    with stopped_kafka(file, "broker") as config:
         return f"the next start takes the controllers' history; rejoined logs: {_rejoin_logs(config)}"
 
 
 @contextmanager
-def _stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
+def stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
     """Yield the configuration of a node with this role, and lock its directories meanwhile. Raises UsageError."""
     config = format_kafka.load(file)
     if not getattr(config, role):
@@ -114,6 +115,15 @@ def _stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
         for folder in config.directories:
             stack.callback(os.close, lock(folder))
         yield config
+
+
+def _awaits_import(folder: str, log: str) -> bool:
+    """Return whether Apache Kafka has metadata here that no history has imported. The node then founds the next one."""
+    with closing(asyncio.new_event_loop()) as loop, ExitStack() as stack:
+        paths = (folder, *Path(folder).glob(f"set-aside-*/{log}"))
+        theirs, *ours = [stack.enter_context(closing(FileDisk(str(path), loop))) for path in paths]
+        epoch = kraft_import.quorum_epoch(theirs)
+        return epoch > 0 and not any(is_imported(disk, epoch) for disk in ours)
 
 
 def _has_followed(config: ServerConfig) -> bool:

@@ -1,201 +1,305 @@
-"""Tests for adding and removing controllers while the cluster runs."""
+"""Tests for adding, removing and moving controllers while the cluster runs, in virtual time."""
 
-from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
+from collections.abc import Iterable, Sequence
 
-from lab.simulation.engine.disk.files import VirtualFiles
-from lab.simulation.engine.scheduler import RandomStream
-from quorate.common.disk import Write
-from quorate.consensus.paxos.host import JOINING
+import pytest
+from tests.support.kafka_nodes import CLUSTER_ID, CONTROLLER_PORT, PORT, Client, Nodes
+from tests.unit.kafka.client_requests import create
+
+from quorate.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.metadata_fetch import TOPIC
-from quorate.kafka.log.meta_properties import MetaProperties, pack_meta_properties
-from quorate.kafka.protocol import Api, ErrorCode, Message, pack
-from quorate.kafka.protocol.batches import CONTROL, Record, build
-from quorate.kafka.quorum import kraft_import, member
+from quorate.kafka.metadata.checkpoint import Voter
+from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.quorum.host import AUTO_JOIN
+from quorate.kafka.quorum.voter_changes import agreed_list
+from quorate.kafka.storage_format import FormatPlan
 
-CLUSTER = "4L6g3nShT-eMCtK--X86sw"
+THREE, FIVE = (1, 2, 3), (1, 2, 3, 4, 5)
+BROKER = 9
+"""The node that is only a broker."""
+COPY = 10
+"""The machine ``COPY + N`` runs a copy of node N."""
 
 
-class GrowingCluster(Nodes):
-    """A cluster with the initial voters 1 to 3. The other nodes join automatically."""
+def directory(node: int) -> bytes:
+    return bytes([node]) * 16
 
-    def __init__(self) -> None:
-        super().__init__(5, offsets_topic_replication_factor=3)
+
+class Edited(Nodes):
+    """A cluster in which each node has its own file. It begins with ``founders`` and the topic ``kept``."""
+
+    def __init__(self, founders: Sequence[int], *, dynamic: bool = False, snapshots: bool = False) -> None:
+        self._configs: dict[int, ServerConfig] = {}
+        super().__init__(COPY + 3, offsets_topic_replication_factor=1)
+        self.dynamic = dynamic
+        self.ports = dict.fromkeys(self.machines, CONTROLLER_PORT)
+        if snapshots:
+            self.values["metadata.log.max.record.bytes.between.snapshots"] = 1
+        initial = {node: Voter(self.address(node), CONTROLLER_PORT, directory(node)) for node in founders if dynamic}
+        for node in founders:
+            self.edit(node, founders)
+            self.format(node, FormatPlan(CLUSTER_ID, voters=initial))
+            self.start(node)
+        self.serve()
+        create(Client(self, founders[0]), "kept", replication_factor=1)
+        self.advance(0.5)
 
     def config(self, node: int) -> ServerConfig:
+        return self._configs[node]
+
+    def start(self, node: int) -> None:
+        if node in self._configs:
+            super().start(node)
+
+    def edit(self, node: int, listed: Iterable[int], *, auto_join: bool = False) -> None:
         host = self.address(node)
-        voters = {number: (self.address(number), CONTROLLER_PORT) for number in (1, 2, 3)}
-        joins = node > 3 or node in self.joining
-        return ServerConfig(
-            node,
+        sign = -1 if self.dynamic else 1
+        voters = {sign * (each % COPY): (self.address(each), self.ports[each]) for each in listed}
+        self._configs[node] = ServerConfig(
+            node % COPY,
             listeners=[Listener("PLAINTEXT", host, PORT, advertised=(host, PORT))],
-            controller_listeners=[Listener("CONTROLLER", host, CONTROLLER_PORT)],
-            voters={-number: address for number, address in voters.items()} if joins else voters,
+            controller_listeners=[Listener("CONTROLLER", host, self.ports[node])] if node != BROKER else (),
+            voters=voters,
             log_dirs=["data"],
-            values={**self.values, "controller.quorum.auto.join.enable": joins},
+            values={**self.values, BOOTSTRAP_SERVERS if self.dynamic else VOTERS: [*voters], AUTO_JOIN: auto_join},
+            file=f"{node}.properties",
         )
 
-    joining: frozenset[int] = frozenset()
+    def run(self, nodes: Iterable[int], listed: Sequence[int], *, auto_join: bool = False) -> None:
+        """Start or restart these nodes together with this list, and let the cluster react."""
+        for node in nodes:
+            if node in self.nodes:
+                self.kill(node)
+            self.edit(node, listed, auto_join=auto_join)
+            self.start(node)
+        self.advance(3)
 
-    def start(self, node: int) -> None:
-        if (node, "data") not in self._files:
-            files = self._files[node, "data"] = VirtualFiles(RandomStream(self.seed, f"files {node} data"), "data")
-            identity = MetaProperties(node, CLUSTER, bytes([node]) * 16)
-            files.execute(Write("meta.properties", 0, [pack_meta_properties(identity, 0)]))
-        if node <= 3 or len(self.nodes) >= 2:
-            super().start(node)
+    def voters(self, node: int = 1) -> tuple[int, ...]:
+        return tuple(row["replica_id"] for row in self.describe(node)["current_voters"])
+
+    def describe(self, node: int = 1) -> Message:
+        topics = [{"topic_name": TOPIC, "partitions": [{"partition_index": 0}]}]
+        found: Message = Client(self, node).request(Api.DESCRIBE_QUORUM, 2, topics=topics)["topics"][0]["partitions"][0]
+        return found
+
+    def pending(self, node: int) -> str:
+        return " ".join(self.nodes[node].metadata.health().cluster_problems)
+
+    def assert_settles(self, voters: tuple[int, ...]) -> None:
+        """Assert that all running nodes serve the old topic and a new one, with these voters and no pending change."""
+        self.until(lambda: not any(node.problem or self.pending(number) for number, node in self.nodes.items()))
+        through, name = next(iter(self.nodes)), f"new{self.scheduler.now}"
+        create(Client(self, through), name, replication_factor=1)
+        self.until(lambda: all({"kept", name} <= node.metadata.image.topics.keys() for node in self.nodes.values()))
+        assert (self.voters(through), self.stopped) == (voters, {})
+
+    def add(self, node: int, id_: bytes) -> int:
+        listeners = [{"name": "CONTROLLER", "host": self.address(node), "port": self.ports[node]}]
+        fields = {"voter_id": node, "voter_directory_id": id_, "listeners": listeners, "timeout_ms": 5000}
+        return int(Client(self, 1).request(Api.ADD_RAFT_VOTER, 0, cluster_id=CLUSTER_ID, **fields)["error_code"])
+
+    def remove(self, node: int, id_: bytes) -> int:
+        fields = {"cluster_id": CLUSTER_ID, "voter_id": node, "voter_directory_id": id_}
+        return int(Client(self, 1).request(Api.REMOVE_RAFT_VOTER, 0, **fields)["error_code"])
 
 
-def voters(nodes: Nodes, node: int) -> dict[int, Message]:
-    client = Client(nodes, node)
-    topics = [{"topic_name": TOPIC, "partitions": [{"partition_index": 0}]}]
-    response = client.request(Api.DESCRIBE_QUORUM, 2, topics=topics)
-    return {row["replica_id"]: row for row in response["topics"][0]["partitions"][0]["current_voters"]}
+# ---- static quorums
 
 
-def remove(nodes: Nodes, through: int, node: int, directory: bytes = bytes(16)) -> Message:
-    client = Client(nodes, through)
-    return client.request(Api.REMOVE_RAFT_VOTER, 0, cluster_id=CLUSTER, voter_id=node, voter_directory_id=directory)
+@pytest.mark.parametrize(
+    ("lists", "agreed"),
+    [
+        ({1: FIVE, 2: FIVE, 3: THREE, 4: FIVE, 5: FIVE}, None),
+        ({1: FIVE, 2: FIVE, 4: FIVE}, FIVE),
+        ({1: FIVE, 4: FIVE, 5: FIVE}, None),
+        ({1: (1,), 2: THREE, 3: THREE}, (1,)),
+        ({1: (1,), 2: (2, 3), 3: (2, 3)}, None),
+        ({1: (1, 2), 2: (), 3: ()}, None),
+    ],
+    ids=["rolling", "one-down", "minority", "dropped", "split", "dynamic"],
+)
+def test_list_needs_the_voters_that_it_keeps(lists: dict[int, tuple[int, ...]], agreed: tuple[int, ...] | None) -> None:
+    found = agreed_list(THREE, {node: frozenset(listed) for node, listed in lists.items()})
+    assert found == (agreed and frozenset(agreed))
 
 
-def test_new_controller_joins_the_quorum() -> None:
-    nodes = GrowingCluster()
-    nodes.serve()
-    assert set(voters(nodes, 1)) == {1, 2, 3, 4, 5}
-    assert voters(nodes, 4)[4]["replica_directory_id"] == bytes([4]) * 16
-    # Node 4 is still a voter after a restart, and the quorum survives the loss of two initial voters.
-    nodes.kill(4)
-    nodes.start(4)
-    nodes.serve()
+@pytest.mark.parametrize("snapshots", [False, True], ids=["young", "snapshots"])
+@pytest.mark.parametrize("order", [[(2, 3), (1,)], [(1,), (2,), (3,)], [(3, 2, 1)]], ids=["new", "old", "all"])
+def test_one_voter_grows_to_three(order: list[tuple[int, ...]], snapshots: bool) -> None:
+    nodes = Edited([1], snapshots=snapshots)
+    for step in order:
+        nodes.run(step, THREE)
+        if step == (2, 3):
+            assert {2, 3} <= nodes.ready
+            assert "Give the controllers 1 the same list" in nodes.pending(2)
+            nodes.kill(1)
+            nodes.advance(10)
+            assert nodes.nodes[2].problem
+    nodes.assert_settles(THREE)
+    nodes.kill(1)
+    nodes.assert_settles(THREE)
+
+
+def test_rolling_restarts_grow_and_shrink_without_flapping(caplog: pytest.LogCaptureFixture) -> None:
+    nodes = Edited(THREE, snapshots=True)
+    caplog.set_level("INFO", "quorate.kafka.quorum.voter_changes")
+    for node in (4, 5, 1, 2):
+        nodes.run([node], FIVE)
+        assert nodes.voters() == THREE
+        assert "but the voters are still 1, 2, 3" in caplog.text
+    nodes.run([3], FIVE)
+    nodes.assert_settles(FIVE)
+    for node in (3, 4, 5):
+        nodes.run([node], (3, 4, 5))
     nodes.kill(1)
     nodes.kill(2)
-    nodes.advance(2)
-    assert nodes.nodes[5].metadata.leader in (3, 4, 5)
+    nodes.assert_settles((3, 4, 5))
+    assert caplog.text.count(" the voters are 3, 4, 5") == 1
+    assert sum(message.startswith("the voters are") for message in caplog.messages) <= 5  # One is a hand-over.
 
 
-def test_controller_is_removed_from_the_quorum() -> None:
-    nodes = GrowingCluster()
-    nodes.serve()
-    assert remove(nodes, 1, 9)["error_code"] == ErrorCode.VOTER_NOT_FOUND
-    assert remove(nodes, 1, 4)["error_code"] == ErrorCode.VOTER_NOT_FOUND
-    # The broker on that node would no longer receive metadata.
-    other = next(node for node in (1, 2, 3) if node != nodes.nodes[1].metadata.leader)
-    assert remove(nodes, 1, other)["error_code"] == ErrorCode.INVALID_REQUEST
-    nodes.kill(4)
-    nodes.advance(1)
-    assert remove(nodes, 1, 4, bytes([4]) * 16)["error_code"] == 0
-    assert set(voters(nodes, 1)) == {1, 2, 3, 5}
-    # Its configuration still enables auto-join.
-    nodes.start(4)
-    nodes.advance(5)
-    assert set(voters(nodes, 1)) == {1, 2, 3, 4, 5}
+def test_dead_voter_is_swapped() -> None:
+    nodes = Edited(THREE)
+    nodes.kill(3)
+    for node in (4, 1, 2):
+        nodes.run([node], (1, 2, 4))
+    nodes.assert_settles((1, 2, 4))
 
 
-def test_controller_with_a_lost_disk_replaces_its_old_voter() -> None:
-    nodes = GrowingCluster()
-    nodes.serve()
+def test_shrinking_to_one_needs_the_others_or_force() -> None:
+    nodes = Edited(THREE)
     nodes.kill(2)
-    nodes.advance(1)
-    for key in [key for key in nodes._files if key[0] == 2]:
-        del nodes._files[key]
-    nodes.joining = frozenset((2,))
-    nodes.start(2)
-    nodes.serve()
-    assert set(voters(nodes, 2)) == {1, 2, 3, 4, 5}
-    assert voters(nodes, 1)[2]["replica_directory_id"] == bytes([2]) * 16
+    nodes.kill(3)
+    nodes.run([1], [1])
+    assert 1 not in nodes.ready
+    assert "`quorate member force 1.properties`" in nodes.pending(1)
+    nodes.run([2], THREE)
+    nodes.kill(2)
+    nodes.assert_settles((1,))
 
 
-class DedicatedControllers(GrowingCluster):
-    """A cluster in which nodes 1 to 4 are dedicated controllers and node 5 is a broker."""
-
-    def config(self, node: int) -> ServerConfig:
-        config = super().config(node)
-        if node == 5:
-            return ServerConfig(
-                node, listeners=config.listeners, voters=config.voters, log_dirs=["data"], values=self.values
-            )
-        return ServerConfig(
-            node,
-            controller_listeners=config.controller_listeners,
-            voters=config.voters,
-            log_dirs=["data"],
-            values=config.values,
-        )
+def test_static_quorum_is_changed_only_by_files() -> None:
+    nodes = Edited(THREE)
+    assert {row["replica_directory_id"] for row in nodes.describe()["current_voters"]} == {bytes(16)}
+    assert nodes.add(4, directory(4)) == nodes.remove(3, bytes(16)) == ErrorCode.UNSUPPORTED_VERSION
 
 
-def test_active_controller_can_be_removed() -> None:
-    nodes = DedicatedControllers()
-    nodes.serve()
-    nodes.advance(1)  # Node 4 joins.
-    leader = nodes.nodes[5].metadata.leader
-    directory = voters(nodes, 5)[leader]["replica_directory_id"]
-    assert remove(nodes, 5, leader, directory)["error_code"] == 0
-    assert set(voters(nodes, 5)) == {1, 2, 3, 4} - {leader}
-    nodes.kill(leader)
-    nodes.until(lambda: nodes.nodes[5].metadata.leader not in (-1, leader))
+def test_quorum_becomes_dynamic_and_static_again() -> None:
+    nodes = Edited(THREE)
+    nodes.dynamic = True
+    for node in (4, 1, 2):
+        nodes.run([node], THREE, auto_join=True)
+        assert "the quorum is still static" in nodes.pending(node)
+    assert nodes.voters() == THREE
+    nodes.run([3], THREE)
+    nodes.assert_settles((1, 2, 3, 4))
+    nodes.dynamic = False
+    for node in THREE:
+        nodes.run([node], THREE)
+    nodes.kill(4)
+    nodes.assert_settles(THREE)
 
 
-class MovingCluster(GrowingCluster):
-    """Nodes 1 to 3 are a static quorum on ``port``, and take frequent snapshots. The others start only on ``grow``."""
-
-    port = CONTROLLER_PORT
-    grow = False
-
-    def config(self, node: int) -> ServerConfig:
-        config = super().config(node)
-        host = self.address(node)
-        config.voters = {number: (address, self.port) for number, (address, _) in config.voters.items()}
-        values = {**config.values, "metadata.log.max.record.bytes.between.snapshots": 1}
-        if node <= 3:
-            values["controller.quorum.voters"] = [f"{n}@{at}:{port}" for n, (at, port) in config.voters.items()]
-        return ServerConfig(
-            node,
-            listeners=config.listeners,
-            controller_listeners=[Listener("CONTROLLER", host, self.port)],
-            voters=config.voters,
-            log_dirs=["data"],
-            values=values,
-        )
-
-    def start(self, node: int) -> None:
-        if node <= 3 or self.grow:
-            super().start(node)
+# ---- dynamic quorums
 
 
-def test_controller_joins_after_the_ports_have_changed() -> None:
-    nodes = MovingCluster()
-    nodes.serve()
-    nodes.advance(5)
-    for node in (1, 2, 3):
+def test_observer_serves_and_is_added_and_removed() -> None:
+    nodes = Edited(THREE, dynamic=True)
+    assert [row["replica_directory_id"] for row in nodes.describe()["current_voters"]] == [*map(directory, THREE)]
+    nodes.run([4], [2])
+    assert 4 in nodes.ready
+    assert "only an observer" in nodes.pending(4)
+    [observer] = nodes.describe()["observers"]
+    assert nodes.add(4, observer["replica_directory_id"]) == ErrorCode.NONE
+    assert nodes.add(4, observer["replica_directory_id"]) == ErrorCode.DUPLICATE_VOTER
+    nodes.assert_settles((1, 2, 3, 4))
+    leader = nodes.nodes[1].metadata.leader
+    assert nodes.remove(leader, bytes(16)) == nodes.remove(8, directory(8)) == ErrorCode.VOTER_NOT_FOUND
+    assert nodes.remove(leader, directory(leader)) == ErrorCode.NONE
+    assert leader not in nodes.voters(leader)
+    for _ in range(100):
+        nodes.advance(0.01)
+        assert not nodes.nodes[leader].metadata.problem
+
+
+def test_controllers_auto_join_a_standalone_one() -> None:
+    nodes = Edited([1], dynamic=True, snapshots=True)
+    nodes.run([2, 3], [1], auto_join=True)
+    nodes.assert_settles(THREE)
+    nodes.kill(1)
+    nodes.run([2], [1])
+    nodes.assert_settles(THREE)
+
+
+def test_controller_without_initial_voters_founds_nothing() -> None:
+    nodes = Edited([1], dynamic=True)
+    nodes.kill(1)
+    nodes.run([2, 3], [2, 3], auto_join=True)
+    nodes.advance(10)
+    assert not nodes.ready
+
+
+@pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
+def test_replaced_disks_are_admitted(dynamic: bool) -> None:
+    nodes = Edited(THREE, dynamic=dynamic, snapshots=True)
+    for node in THREE:
         nodes.kill(node)
-    nodes.port += 1
-    nodes.grow = True
-    for node in (1, 2, 3, 4, 5):
-        nodes.start(node)
-    nodes.serve()
-    # A new member has only the stored addresses.
-    nodes.kill(4)
-    nodes.start(4)
-    nodes.serve()
-    assert set(voters(nodes, 4)) == {1, 2, 3, 4, 5}
+        nodes.mount(node, {})
+        nodes.run([node], THREE)
+        nodes.assert_settles(THREE)
+    assert directory(1) not in {row["replica_directory_id"] for row in nodes.describe()["current_voters"]}
 
 
-def test_rejoined_standalone_controller_does_not_begin_another_cluster() -> None:
-    """``kafka-storage format --standalone`` has named controller 1 as the only voter."""
-    nodes = GrowingCluster()
-    nodes.serve()
-    nodes.kill(1)
-    nodes.joining = frozenset({1})
-    endpoint = {"name": "CONTROLLER", "host": nodes.address(1), "port": CONTROLLER_PORT}
-    voter = {"voter_id": 1, "voter_directory_id": bytes([1]) * 16, "endpoints": [endpoint]}
-    record = Record(bytes([0, 0, 0, 6]), pack("VotersRecord", 0, {"voters": [voter]})[2:])
-    checkpoint = Write(f"{0:020}-{0:010}.checkpoint", 0, [bytes(build([record], attributes=CONTROL))])
-    nodes.files(1, f"data/{kraft_import.FOLDER}").execute(checkpoint)
-    nodes.mount(1, {}, f"data/{member.FOLDER}")
-    nodes.files(1, f"data/{member.FOLDER}").execute(Write(JOINING, 0, [b""]))
-    for _ in range(2):
-        nodes.start(1)
-        nodes.advance(3)
-        assert not nodes.stopped
-        assert nodes.nodes[1].metadata.image.offset == nodes.nodes[2].metadata.image.offset
-        nodes.kill(1)
+@pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
+def test_only_a_static_quorum_recovers_from_the_loss_of_most_disks(dynamic: bool) -> None:
+    nodes = Edited(THREE, dynamic=dynamic)
+    for node in (2, 3):
+        nodes.kill(node)
+        nodes.mount(node, {})
+    nodes.run([2, 3], THREE)
+    if dynamic:
+        nodes.advance(10)
+        assert nodes.ready <= {1}
+        assert "`quorate member force 1.properties`" in nodes.nodes[1].problem
+    else:
+        nodes.assert_settles(THREE)
+
+
+# ---- addresses
+
+
+@pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
+@pytest.mark.parametrize("steps", [[(1,), (2,), (3,)], [THREE]], ids=["rolling", "together"])
+def test_controllers_move_and_the_broker_follows(steps: list[tuple[int, ...]], dynamic: bool) -> None:
+    nodes = Edited(THREE, dynamic=dynamic)
+    nodes.run([BROKER], THREE)
+    for step in steps:
+        nodes.ports |= dict.fromkeys(step, CONTROLLER_PORT + 1)
+        # A broker cannot follow if no address that it knows is left.
+        nodes.run([*step, BROKER] if step == THREE else step, THREE)
+        nodes.assert_settles(THREE)
+    for node in THREE:
+        nodes.run([node], THREE)
+        nodes.assert_settles(THREE)
+
+
+@pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
+@pytest.mark.parametrize("copied", [(1,), (1, 2)], ids=["one", "two"])
+def test_copy_does_not_mix_with_the_original(copied: tuple[int, ...], dynamic: bool) -> None:
+    nodes = Edited(THREE, dynamic=dynamic)
+    for node in THREE:
+        nodes.kill(node)
+        nodes.mount(COPY + node, nodes.copy_volume(node))
+    # The original's first node stays down, so the others would take its copy for it.
+    nodes.run([2, 3], THREE)
+    copies = [COPY + node for node in copied]
+    nodes.run(copies, copies)
+    nodes.advance(5)
+    create(Client(nodes, 2), "original", replication_factor=1)
+    if len(copies) > 1:
+        create(Client(nodes, COPY + 1), "copy", replication_factor=1)
+    nodes.advance(3)
+    assert not nodes.stopped
+    for node, running in nodes.nodes.items():
+        assert ("original" if node > COPY else "copy") not in running.metadata.image.topics
