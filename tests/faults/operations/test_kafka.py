@@ -202,3 +202,49 @@ def test_brokers_refuse_a_dedicated_controller_with_the_wrong_volume(
             create(first, "after", [1])
         put(cluster, first, "last")
         wait_until(lambda: items(cluster, first) == {"before", "after", "last"}, TIMEOUT, "all items are served")
+
+
+def test_voters_grow_by_an_edit_and_shrink_by_force(tmp_path: Path) -> None:
+    with contextlib.closing(Cluster(OURS, tmp_path, 3)) as cluster:
+        first, *others = cluster.nodes
+        force = [sys.executable, "-m", "quorate", "member", "force", str(first.config)]
+        three = first.config.read_text()
+        alone = re.sub(r"(controller.quorum.voters=[^,]*).*", r"\1", three)
+
+        def voters() -> list[int]:
+            asked = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
+            found = send_request(first, "DescribeQuorum", 0, topics=asked)["topics"]
+            return [row["replica_id"] for topic in found for row in topic["partitions"][0]["current_voters"]]
+
+        def restart(text: str) -> None:
+            if first.process.alive:
+                first.kill()
+            first.config.write_text(text)
+            first.start()
+
+        restart(alone)
+        cluster.serving()
+        put(cluster, first, "before")
+        for node in others:
+            node.start()
+        cluster.serving()
+        restart(three)
+        cluster.serving()
+        wait_until(lambda: voters() == [1, 2, 3], TIMEOUT, "three voters")
+        put(cluster, first, "grown")
+        cluster.wait_for_topic("grown")
+        first.stop()
+        refused = subprocess.run(force, capture_output=True, text=True, check=False, timeout=TIMEOUT)
+        assert "controller 2 runs at" in refused.stderr
+
+        first.start()
+        cluster.serving()
+        for node in others:
+            node.kill()
+        restart(alone)
+        wait_until(lambda: f"`quorate member force {first.config}`" in first.log(), TIMEOUT, "the remedy is logged")
+        first.stop()
+        subprocess.run(force, check=True, timeout=TIMEOUT)
+        first.start()
+        cluster.serving()
+        assert (voters(), items(cluster, first)) == ([1], {"before", "grown"})

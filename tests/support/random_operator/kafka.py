@@ -49,11 +49,12 @@ class Kafka(Servers):
 
     volumes = ("first", "second")
     first_port = "controller"
+    lost_quorum = r"If most voters are lost for good"
 
     def __init__(self, root: Path, system: System, quorum: Quorum, size: int = 3, *, apache: bool = False) -> None:
         super().__init__(root, system, size)
         self._quorum, self._apache, self._first_size = quorum, apache, size
-        self.unsupported = frozenset(() if quorum is Quorum.DYNAMIC else ("grow", "shrink"))
+        self.unsupported = frozenset(("grow", "shrink") if apache and quorum is not Quorum.DYNAMIC else ())
 
     def empty_members_vote(self, count: int) -> bool:
         return self._quorum is Quorum.IMAGE and 2 * count > len(self.members)
@@ -102,7 +103,8 @@ class Kafka(Servers):
         if self._apache and not self._is_formatted(node):
             options = ["--no-initial-controllers"] * (self._quorum is Quorum.DYNAMIC)
             return f"{self.output(node)}`{' '.join(self._format(node, *options))}`"
-        return super().messages(node)
+        # That command is only a step of ``recover``.
+        return super().messages(node).replace("`quorate member force", "")
 
     def found(self) -> None:
         self.configure()
@@ -243,10 +245,23 @@ class Kafka(Servers):
         rows = [row for topic in response.get("topics", ()) for row in topic["partitions"][0]["current_voters"]]
         return {row["replica_id"]: row["replica_directory_id"] for row in rows}
 
+    def recover(self, survivor: int) -> None:
+        self.execute("quorate", "member", "force", self.file(survivor))
+
+    def _roll(self) -> None:
+        """Restart the members of a static quorum with their edited files."""
+        self.configure()
+        for node in self.members:
+            self.restart(node)
+        self.must(self.green, "the edit is applied")
+
     def grow(self, node: int) -> None:
         self.configure()
-        self.execute(*self.translate(self._format(node, "--no-initial-controllers")))
+        is_dynamic = self._quorum is Quorum.DYNAMIC
+        self.execute(*self.translate(self._format(node, *["--no-initial-controllers"] * is_dynamic)))
         self.start(node)
+        if not is_dynamic:
+            self._roll()
         self.must(lambda: node in self._voters(), "the new controller votes")
         self.rebalance()
 
@@ -265,6 +280,8 @@ class Kafka(Servers):
         # The node must run while it is removed from a quorum of two, and must not add itself again.
         self.file(node).write_text(self.file(node).read_text().replace("join.enable=true", "join.enable=false"))
         self.restart(node)
+        if self._quorum is not Quorum.DYNAMIC:
+            self._roll()
         self.must(is_removed, "the controller is removed")
         self.stop(node)
         self.must(is_unregistered, "the broker is unregistered")

@@ -7,11 +7,14 @@ running the same command again completes the change. ``cli.ensemble_members`` ha
 """
 
 import argparse
+import os
 
 from quorate.cli import connection, output
 from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
+from quorate.common import properties
 from quorate.common.address import is_host_port
+from quorate.common.settings import from_properties
 from quorate.errors import UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
@@ -50,10 +53,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     move.add_argument("config", metavar="FILE.toml", help="its configuration file")
     output.add_argument(move)
     force = actions.add_parser(
-        "force", help="let a stopped ZooKeeper member start without the lost members, whose lines you have deleted"
+        "force", help="let a stopped ZooKeeper member or Kafka controller start without the members that are lost"
     )
     force.add_argument(
-        "config", metavar="ZOO.CFG", nargs="?", help="its configuration file (default: the ZOO_* variables)"
+        "config", metavar="FILE", nargs="?", help="its zoo.cfg or server.properties (default: the image's variables)"
     )
     output.add_argument(force)
     key = actions.add_parser("key", help="create the key with which the members of a cluster authenticate each other")
@@ -117,6 +120,11 @@ def _move(file: str) -> str:
 
 
 def _force(file: str | None) -> str:
+    names = os.environ if file is None else [each.key for each in from_properties(properties.read(file), file)]
+    if any(name == "process.roles" or name.endswith("_PROCESS_ROLES") for name in names):
+        from quorate.node.maintenance.forced_voters import force_controller
+
+        return force_controller(file)
     from quorate.node.maintenance.forced_members import force
     from quorate.zookeeper.config import environment
 
