@@ -1,6 +1,7 @@
 """The verdict on Kafka nodes in virtual time, from their responses to the probe of ``quorate status``."""
 
 import logging
+from functools import partial
 from typing import Any
 
 import pytest
@@ -122,3 +123,16 @@ def test_two_clusters_with_the_same_id_are_told_apart() -> None:
     one, other = started(1), started(1, seed=2)
     (problem,) = verdict_of({"a": evidence(one, 1), "b": evidence(other, 1)}).problems
     assert problem.startswith("these are different clusters: the log is ")
+
+
+def test_dedicated_controllers_report_when_they_become_ready() -> None:
+    nodes = Nodes(3, separate=True)
+    reported: dict[int, str] = {}
+
+    def changed(node: int) -> None:
+        reported[node] = nodes.nodes[node].problem
+
+    for number, node in nodes.nodes.items():
+        node.changed = partial(changed, number)
+    wait_until_green(nodes)
+    assert reported == dict.fromkeys(nodes.nodes, "")
