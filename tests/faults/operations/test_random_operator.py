@@ -18,10 +18,10 @@ pytestmark = pytest.mark.slow
 WITH_ORIGINAL = [name for name in CLUSTERS if name.startswith(("zookeeper", "kafka"))]
 
 IN_CI = {
-    "store": "wipe 1; repair; wipe 2; wipe 3; repair",
-    "consul": "wipe 1; repair",
-    "zookeeper": "unmount 1 log; unmount 2 log; unmount 3 log; start 1; start 2; repair",
-    "kafka-static": "unmount 1 second; start 1; wipe 2; repair",
+    "store": "wipe 1; repair",
+    "consul": "restore 1; repair",
+    "zookeeper": "unmount 1 log; unmount 2 log; start 1; start 2; repair",
+    "kafka-static": "unmount 1 second; start 1; repair",
 }
 ROWS = (
     "restore 1; repair; kill 2; kill 3; restore 1; start 1; repair; restore 1; restore 2; repair; "
@@ -30,9 +30,10 @@ ROWS = (
 """The rows of the matrix with old snapshots while an intact member can connect, and with members that start alone."""
 SEQUENCES = [
     *[(cluster, ROWS) for cluster in ("store", "consul", "zookeeper", "kafka-static")],
-    ("store", "wipe 1; repair; wipe 2; repair; wipe 3; repair"),
+    ("store", "wipe 1; repair; wipe 2; repair; wipe 3; repair; wipe 1; wipe 2; repair"),
     ("store", "copy; readdress 1; readdress 2; readdress 3; repair; edit; repair"),
     ("consul", "copy; grow; shrink 1; wipe 2; wipe 3; repair"),
+    ("zookeeper", "unmount 1 log; unmount 2 log; unmount 3 log; start 1; start 2; start 3; repair"),
     ("zookeeper", "kill 3; restore 1; restore 2; start 1; start 2; write; repair"),
     ("zookeeper", "copy; grow; shrink 1; readdress 2; wipe 3; repair"),
     ("zookeeper-standalone", "edit; start 2; start 3; repair"),
@@ -54,13 +55,17 @@ def compare_with_original(cluster: str, ours: Operator, root: Path) -> None:
     with Observer(CLUSTERS[cluster](root, System(), apache=True)) as theirs, contextlib.suppress(AssertionError):
         theirs.replay(ours.sequence)
     for our, their in zip(ours.repairs, theirs.repairs, strict=False):
-        assert their.remedies or not our.remedies, f"Apache's servers recover by themselves after: {ours.sequence}"
+        # Apache's servers discard the committed entries that a quorum lacks, which may be no items. Ours refuse.
+        needed_help = our.remedies and not our.had_two_histories
+        assert their.remedies or not needed_help, f"Apache's servers recover by themselves after: {ours.sequence}"
         assert not our.lost & their.served, f"Apache's servers keep more after: {ours.sequence}"
 
 
 @pytest.mark.parametrize("cluster", IN_CI)
 def test_short_sequence(cluster: str, tmp_path: Path) -> None:
-    with Operator(CLUSTERS[cluster](tmp_path, System())) as operator:
+    system = System()
+    system.settle_s = 0.1
+    with Operator(CLUSTERS[cluster](tmp_path, system)) as operator:
         operator.replay(IN_CI[cluster])
 
 

@@ -38,6 +38,7 @@ class Consul(Servers):
             "ports": {**ports, "dns": -1, "serf_wan": -1, "grpc": -1},
             "retry_join": [self.address(member, "lan") for member in self.members],
             "retry_interval": "1s",
+            "autopilot": {"server_stabilization_time": "1s"},
             "performance": {"raft_multiplier": 1},
         }
         self.file(node).write_text(json.dumps(settings))

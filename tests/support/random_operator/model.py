@@ -47,6 +47,10 @@ class Repair(NamedTuple):
     served: set[str]
     lost: set[str]
 
+    @property
+    def had_two_histories(self) -> bool:
+        return _CONFLICT in self.remedies
+
 
 class Operator:
     """Applies steps to a cluster, and raises AssertionError if an invariant does not hold.
@@ -357,7 +361,7 @@ class Operator:
             # A member that exits while another one starts must not be restarted before its message is read.
             for node in [node for node in driver.members if not driver.running(node)]:
                 self.start(node)
-            assert driver.wait(lambda: self._has_exited() or driver.green() or bool(self._advice())), (
+            assert driver.wait(lambda: self._has_exited() or driver.green() or bool(self._advice(done))), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
             if not self._has_exited():
@@ -365,19 +369,20 @@ class Operator:
                 driver.settle()
                 if driver.green():
                     return done
-            done += self._follow(self._advice(), again=_CONFLICT in done)
+            done += self._follow(self._advice(done), again=_CONFLICT in done)
         raise AssertionError(f"the remedies do not help: {done}")
 
     def _has_exited(self) -> bool:
         return not all(map(self.driver.running, self.driver.members))
 
-    def _advice(self) -> dict[int, str]:
+    def _advice(self, done: list[str]) -> dict[int, str]:
         """Return the remedy in each member's messages that fits what the operator has done."""
         advice = {}
         mistaken = self._damaged | self._forked
+        may_recover = 2 * len(mistaken) >= len(self.driver.members) and _RECOVER not in done
         for node in self.driver.members:
             text = self.driver.messages(node)
-            if 2 * len(mistaken) >= len(self.driver.members) and re.search(self.driver.lost_quorum, text):
+            if may_recover and re.search(self.driver.lost_quorum, text):
                 advice[node] = _RECOVER
             for command in reversed(_COMMAND.findall(text)):
                 if _GIVES_UP.match(command):
