@@ -173,6 +173,8 @@ def test_single_broker_keeps_the_cluster_id_of_its_disk_or_of_zookeeper(deployme
 
     identity = broker.data / "meta.properties"
     identity.write_text(identity.read_text().replace("cluster.id=", "cluster.id=other"))
+    for folder in filter(Path.is_dir, [*broker.data.iterdir()]):
+        shutil.rmtree(folder)  # The metadata log names the old cluster.
     broker.start().assert_refused(f"this ZooKeeper belongs to the cluster {first.cluster_id}")
 
 
