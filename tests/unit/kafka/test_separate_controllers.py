@@ -1,7 +1,7 @@
 """Tests for nodes that are only brokers or only controllers, in virtual time. Nodes 1 to 3 are the controllers."""
 
 import pytest
-from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
+from tests.support.kafka_nodes import CLUSTER_ID, CONTROLLER_PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create
 
 from quorate.common.disk import Write
@@ -12,6 +12,7 @@ from quorate.kafka.metadata.records import pack_entry
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.quorum import kraft_import
+from quorate.kafka.storage_format import FormatPlan
 
 FEATURES = {"metadata.version": 30, ELR_FEATURE: 1, "transaction.version": 1}
 USER = {"name": "app", "mechanism": 2, "salt": b"s", "stored_key": b"k", "server_key": b"v", "iterations": 4096}
@@ -35,7 +36,9 @@ def test_broker_gets_what_the_format_wrote(folder: str, name: str) -> None:
 
     class Formatted(Nodes):
         def start(self, node: int) -> None:
-            if node == 1 and not self.files(1, folder).list(""):
+            if node == 1 and not self.files(1).list(""):
+                self.format(1, FormatPlan(CLUSTER_ID))
+                self.files(1, f"data/{kraft_import.FOLDER}").wipe()
                 self.files(1, folder).execute(Write(name, 0, [data]))
             super().start(node)
 
