@@ -14,6 +14,7 @@ The test replaces ports by free ones, and moves absolute paths into a temporary 
 keys, and ``@NAME@`` stands for the text of a file there.
 """
 
+import os
 import re
 import shutil
 import subprocess
@@ -23,6 +24,7 @@ from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trustme
@@ -133,13 +135,17 @@ class CorpusNode:
     def apache_verdict(self) -> str:
         return self._tools.run("ServerProperties", "check", str(self.effective)).splitlines()[-1]
 
+    def format(self) -> None:
+        """Format a node that has a file, but no arguments for Apache's tool."""
+        if self._has_file and not self._format:
+            with patch.dict(os.environ, self._variables):
+                format_file(self.effective)
+
     def process(self, kind: str) -> ServerProcess:
         """Format the directories if necessary, and return the node's process, which is not started yet."""
         if self._format or kind == APACHE:
             options = ("--cluster-id", CLUSTER_ID, "--config", str(self.effective), *self._format)
             self._tools.run("kafka.tools.StorageTool", "format", *options)
-        elif self._has_file:
-            format_file(self.effective)
         if kind == OURS:
             command = [sys.executable, "-m", "quorate", "kafka", *self._arguments]
         else:
@@ -173,6 +179,8 @@ def test_a_configuration_that_apache_accepts_serves_clients(
 ) -> None:
     deployment = Deployment(CASES[name], tmp_path, keys, tools)
     assert {node.apache_verdict() for node in deployment.nodes} == {"accepted"}
+    for node in deployment.nodes if kind == OURS else ():
+        node.format()
     processes = [node.process(kind) for node in deployment.nodes]
     with ExitStack() as stack:
         for process in processes:

@@ -25,6 +25,7 @@ from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
+from quorate.kafka.metadata.checkpoint import BOOTSTRAP
 from quorate.node.kafka.export_state import GUARD
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
@@ -141,7 +142,7 @@ def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
             assert node.stop() == 0
     for node in before.nodes:
         assert "the export is not finished" in export(node, 2)
-    assert not list(tmp_path.rglob("*.checkpoint"))
+    assert {path.name for path in tmp_path.rglob("*.checkpoint")} == {BOOTSTRAP}
     offers = {path: path.read_bytes() for path in tmp_path.rglob("*.offer")}
     for path in offers:
         for other, content in offers.items():
