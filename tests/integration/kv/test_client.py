@@ -486,6 +486,9 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         assert [line.split()[0] for line in out.splitlines()[1:]] == ["1", "2", "3"]
         cluster.kill(3)
         cluster.start(4, join=True)
+        advice = f"`quorate member add 4 --file {tmp_path}/4.toml {' '.join(cluster.options(4))}`"
+        wait_until(lambda: advice in str(cluster.status(4)), TIMEOUT_S, "the joiner says how to add it")
+        subprocess.run([sys.executable, "-m", *advice.strip("`").split()], check=True, timeout=TIMEOUT_S)
         status, out, err = quorate(cluster, "member", "replace", "3", "4", *cluster.options(4))
         assert (status, err) == (0, "")
         assert [line.split()[0] for line in out.splitlines()[1:]] == ["1", "2", "4"]

@@ -46,6 +46,7 @@ def config(tmp_path: Path) -> KvConfig:
         ({"members": members(1, 2, 3, host="new")}, "`quorate member move 'my node.toml'`"),
         ({"members": members(1, 2) + members(3, host="new")}, "`quorate member move 'my node.toml'`"),
         ({"members": members(1, 2, 3, 4)}, "`quorate member add 4 --file 'my node.toml' --peer old:4 --client old:4 "),
+        ({"members": members(1, 2, 3, 4, host="new")}, "Undo the edit"),
         ({"members": members(1, 2)}, "`quorate member remove 3 --file 'my node.toml'`"),
         ({"members": members(1)}, "`quorate restore kv 'my node.toml' /"),
         ({"cluster": "other"}, "`quorate restore kv 'my node.toml' /"),
@@ -67,8 +68,10 @@ def test_outdated_file_is_only_a_warning(config: KvConfig, sids: tuple[int, ...]
 
 
 def test_moved_addresses_have_priority_until_the_log_has_all_of_them(config: KvConfig) -> None:
-    with pytest.raises(UsageError, match="expected those of the cluster: 1, 2, 3"):
-        directory.move(config._replace(members=members(1, 2, host="new")))
+    log(config, members(1, 2), config.members)
+    for step in (directory.check, directory.move):
+        with pytest.raises(UsageError, match="has new addresses, but lacks member 3"):
+            step(config._replace(members=members(1, 2, host="new")))
     config = config._replace(members=members(1, 2, 3, host="new"))
     directory.move(config)
     assert log(config, members(1, 2, host="new") + members(3)).moved

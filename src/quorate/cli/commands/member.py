@@ -35,7 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     replace = actions.add_parser("replace", parents=[where], help="add a member, and remove the one that it replaces")
     replace.add_argument("old", type=int, metavar="OLD", help="the ID of the member to remove; it may be dead")
     for sub in (add, replace):
-        sub.add_argument("id", type=int, metavar="ID", help="the new member's ID; a store's must never have been used")
+        sub.add_argument("id", type=int, metavar="ID", help="the new member's ID")
         sub.add_argument(
             "--peer", metavar="HOST:PORT", required=True, help="its peer address (ZooKeeper: HOST:QUORUM:ELECTION)"
         )

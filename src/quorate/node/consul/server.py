@@ -483,6 +483,7 @@ class ServerPart:
             cluster=state.cluster,
             joining=not founder,
             rejoin=records.set_aside_command(self._folder),
+            add="Wait until the leader adds it",
             recover=f"If most servers have lost their data, follow {os.path.join(config.data_dir, RAFT)}/peers.info",
         )
         store = store._replace(election_timeout_ms=store.election_timeout_ms * config.raft_multiplier)

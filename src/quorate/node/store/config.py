@@ -87,6 +87,8 @@ class KvConfig(NamedTuple):
     """Whether the addresses in ``members`` have priority over those in the log."""
     rejoin: str = ""
     """The command that sets the member's history aside, for messages."""
+    add: str = ""
+    """The sentence that tells how to add the member."""
     recover: str = ""
     """The sentence that tells what to do if most members have lost their data."""
 

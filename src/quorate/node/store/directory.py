@@ -140,17 +140,11 @@ def move(config: KvConfig) -> None:
     """Accept the addresses in the file. The member must be stopped.
 
     Raises:
-        UsageError: The directory is not this member's or cannot be written, or the file has other members than the log.
+        UsageError: The directory is not this member's or cannot be written, or the file adds or lacks a member.
         CorruptionError: The directory is damaged.
     """
     identity, listed = check_owner(config), member_list(config.members)
-    if identity.logged and listed.keys() != identity.logged[-1].keys():
-        # A member that is not listed would be dialed at its old address, where the original of a copy may run.
-        raise ConfigError(
-            f"kv.members has the ids {', '.join(listed)}, expected those of the cluster:"
-            f" {', '.join(identity.logged[-1])}. List exactly these, and run {command(config, 'member move')} again",
-            config.file,
-        )
+    _check_ids(config, identity, moving=True)
     if listed != identity.listed:
         _write(config, identity._replace(listed=listed, moved=True))
 
@@ -164,13 +158,18 @@ def check(config: KvConfig) -> Identity:
     """
     identity, listed = check_owner(config), member_list(config.members)
     own = str(config.sid)
+    known = [identity.listed, *identity.logged] if identity.logged else [listed]
+    moved = [sid for sid in listed if all(listed[sid] != members.get(sid) for members in known)]
     if listed[own] != identity.listed[own]:
-        raise ConfigError(_other_addresses(config, own, listed[own], identity.listed[own]), config.file)
-    if identity.logged:
-        known = [identity.listed, *identity.logged]
-        for sid in sorted({*listed, *identity.logged[-1]}, key=int):
-            if all(listed.get(sid) != members.get(sid) for members in known):
-                raise ConfigError(_edit(config, sid, listed, identity.logged[-1]), config.file)
+        moved = [own]
+    _check_ids(config, identity, moving=bool(moved))
+    if moved:
+        raise ConfigError(
+            f"kv.members gives member {moved[0]} other addresses than {config.data_dir} has. If the member has"
+            f" moved, run {command(config, 'member move')}. If this is a copy, and the original will run too, run"
+            f" {command(config, 'restore kv', config.data_dir)} to make it another cluster",
+            config.file,
+        )
     return identity._replace(listed=listed)
 
 
@@ -226,30 +225,36 @@ def _repair_advice(config: KvConfig) -> str:
     return f"To set the data aside and fetch it from the other members, run {command(config, 'rejoin kv')}"
 
 
-def _edit(config: KvConfig, sid: str, listed: MemberList, logged: MemberList) -> str:
-    """Describe how the file differs from the log in member ``sid``, and how to make that change."""
-    if sid not in listed:
-        return (
-            f"kv.members lacks member {sid}, but an edit cannot remove a member. Undo the edit, start this member, and"
-            f" run {command(config, f'member remove {sid} --file')}. If most members are lost for good,"
-            f" {restore_advice(config)}"
-        )
-    if sid not in logged:
-        options = [word for name, address in listed[sid].items() for word in (f"--{name}", address)]
-        return (
-            f"kv.members has member {sid}, but an edit cannot add a member. Undo the edit, start this member, start"
-            f" member {sid} as a joiner, and run {command(config, f'member add {sid} --file', *options)}"
-        )
-    return _other_addresses(config, sid, listed[sid], logged[sid])
+def add_command(config: KvConfig, sid: str) -> str:
+    """Return the command that adds a member with the addresses in the file."""
+    options = [word for name, address in member_list(config.members)[sid].items() for word in (f"--{name}", address)]
+    return command(config, f"member add {sid} --file", *options)
 
 
-def _other_addresses(config: KvConfig, sid: str, listed: dict[str, str], stored: dict[str, str]) -> str:
-    name = next(name for name in ADDRESS_NAMES if listed[name] != stored.get(name))
-    return (
-        f"kv.members gives member {sid} the {name} address {listed[name]}, but {config.data_dir} has"
-        f" {stored.get(name)}. If the member has moved, run {command(config, 'member move')}. If this is a copy, and"
-        f" the original will run too, run {command(config, 'restore kv', config.data_dir)} to make it another cluster"
-    )
+def _check_ids(config: KvConfig, identity: Identity, moving: bool) -> None:
+    """Raise ConfigError if the file adds or removes a member, or if ``moving`` and it lacks a current member."""
+    if not identity.logged:
+        return
+    listed, known = member_list(config.members), [identity.listed, *identity.logged]
+    outdated = f"If the file is right and the directory is outdated, run {command(config, 'rejoin kv')}"
+    for sid in sorted({*listed, *identity.logged[-1]}, key=int):
+        if sid in listed and not any(sid in members for members in known):
+            problem = (
+                f"has member {sid}, but an edit cannot add a member. Undo the edit, start this member, start member"
+                f" {sid} as a joiner, and run {add_command(config, sid)}. {outdated}"
+            )
+        elif sid not in listed and all(sid in members for members in known):
+            problem = (
+                f"lacks member {sid}, but an edit cannot remove a member. Undo the edit, start this member, and run"
+                f" {command(config, f'member remove {sid} --file')}. {outdated}. If most members are lost for good,"
+                f" {restore_advice(config)}"
+            )
+        elif sid not in listed and moving:
+            # It would be dialed at its old address, where the original of a copy may run.
+            problem = f"has new addresses, but lacks member {sid}. List it. {outdated}"
+        else:
+            continue
+        raise ConfigError(f"kv.members {problem}", config.file)
 
 
 def _write(config: KvConfig, identity: Identity) -> None:

@@ -157,6 +157,7 @@ class KvProcess:
             directory=identity.directory,
             moved=identity.moved,
             rejoin=directory.command(config, "rejoin kv").strip("`"),
+            add=f"Stop it, or run {directory.add_command(config, str(config.sid))}",
             recover=self._recovery_advice(),
         )
         store = self._store = StorePart(env, tls.members, member, Backlog(env), self._role_changed)
@@ -180,7 +181,7 @@ class KvProcess:
 
     def _recovery_advice(self) -> str:
         if not self._identity.logged:
-            return "If the cluster does not have this member yet, add it. Otherwise see the status of the others"
+            return "If they run, see their status"
         advice = directory.restore_advice(self._config)
         return f"If most members have lost their data for good, and this one has the longest log, {advice}"
 
@@ -263,4 +264,5 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         override_addresses=config.moved,
         rejoin=config.rejoin,
         recover=config.recover,
+        add=config.add,
     )
