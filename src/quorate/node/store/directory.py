@@ -236,17 +236,17 @@ def _check_ids(config: KvConfig, identity: Identity, moving: bool) -> None:
     if not identity.logged:
         return
     listed, known = member_list(config.members), [identity.listed, *identity.logged]
-    outdated = f"If the file is right and the directory is outdated, run {command(config, 'rejoin kv')}"
+    outdated = f"If the running cluster has that change already, run {command(config, 'rejoin kv')}"
     for sid in sorted({*listed, *identity.logged[-1]}, key=int):
         if sid in listed and not any(sid in members for members in known):
             problem = (
-                f"has member {sid}, but an edit cannot add a member. Undo the edit, start this member, start member"
-                f" {sid} as a joiner, and run {add_command(config, sid)}. {outdated}"
+                f"has member {sid}, which the directory does not know. {outdated}. An edit cannot add a member. Undo"
+                f" the edit, start this member, start member {sid} as a joiner, and run {add_command(config, sid)}"
             )
         elif sid not in listed and all(sid in members for members in known):
             problem = (
-                f"lacks member {sid}, but an edit cannot remove a member. Undo the edit, start this member, and run"
-                f" {command(config, f'member remove {sid} --file')}. {outdated}. If most members are lost for good,"
+                f"lacks member {sid}. {outdated}. An edit cannot remove a member. Undo the edit, start this member,"
+                f" and run {command(config, f'member remove {sid} --file')}. If most members are lost for good,"
                 f" {restore_advice(config)}"
             )
         elif sid not in listed and moving:
