@@ -15,6 +15,8 @@ _OTHER_ITEMS: Final = {
     wire.CHANGE: "ChangeMembers",
     wire.CHANGED: "MembersChanged",
     wire.HISTORY: "History",
+    wire.ANNOUNCEMENT: "Announcement",
+    wire.ADDRESSES: "Addresses",
 }
 
 

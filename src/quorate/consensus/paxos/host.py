@@ -198,6 +198,8 @@ class Host(Driver):
         super().__init__(env, failed)
         self._role_changed = role_changed
         self._was_ready = False
+        self._settling = False
+        """True until the recovered state is durable. A new snapshot would remove the one that is being synced."""
         self.snapshot_disk = snapshot_disk
         self.settings = settings
         self._cleaned = self._written(lambda: None)
@@ -306,9 +308,11 @@ class Host(Driver):
     def start(self) -> None:
         """Listen, and start once the recovered state is durable. Raises UsageError if the port is unavailable."""
         self.links.listen(*self.settings.listen)
+        self._settling = True
         self.journal.settle(self._written(self._begin))
 
     def _begin(self) -> None:
+        self._settling = False
         if not self._marked:
             self._superblock.store(self.journal.durable_end(), self._cleaned)  # It also names the directory's owner.
         self.journal.remove_old(self._cleaned)
@@ -354,6 +358,8 @@ class Host(Driver):
     # ---- the drain
 
     def _carry_out(self) -> None:
+        if self._settling:
+            return
         group = self.group
         found = group.drain()
         decided = group.peer.acceptor.log.decided

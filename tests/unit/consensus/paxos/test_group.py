@@ -19,6 +19,7 @@ from tests.unit.consensus.zab.ports import Ports
 
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.paxos import snapshots, wire
+from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.messages import (
@@ -260,6 +261,22 @@ def test_forwarded_read_fails_with_the_connection_to_the_leader() -> None:
     node.host.link_down(2)
     node.run()
     assert node.service.reads == {"key": None}
+
+
+def test_no_snapshot_is_taken_before_the_recovered_state_is_durable() -> None:
+    node = Node()
+    node.follow(OLD, commands("abcd"), 4)
+    node.run(200)
+    clock, journal_disk, snapshot_disk = Ports(), ManualDisk(node.files), ManualDisk(node.files)
+    settings = HostSettings(1, members(1, 2, 3), ("", 7000), limits=Limits(snapshot_entries=1), preallocate=0)
+    host = Host(clock, journal_disk, snapshot_disk, settings, lambda *_, **__: Letters(), pytest.fail)
+    host.start()
+    host.schedule()
+    for disks, expected in (([snapshot_disk], []), ([journal_disk, snapshot_disk], [4])):
+        for disk in disks * 5:
+            disk.work()
+            clock.go()
+        assert snapshots.indices(snapshot_disk) == expected
 
 
 def test_recovered_log_counts_for_the_next_snapshot() -> None:
