@@ -223,12 +223,14 @@ def test_standalone_server_is_not_replaced_by_an_empty_ensemble(writes: int, of_
     before = world.data(1)
     world.run(1)
     assert world.data(1) == before, "replaces the standalone history"
-    assert "`" not in world.refused[1]
-    assert all("`quorate rejoin zookeeper zoo.cfg`" in world.refused[sid] for sid in world.refused.keys() - {1})
-    world.stop(*world.incarnations)
+    assert (world.versions(), world.refused) == ([-1, writes, writes], {})
+    assert "To keep it, stop the others" in world.problem(1)
+    assert all("`quorate rejoin zookeeper zoo.cfg`" in world.problem(sid) for sid in (2, 3))
+    world.stop(2, 3)
     world.rejoin(2)
     world.rejoin(3)
-    world.run(*ALL)
+    world.run(2, 3)
+    assert not any(map(world.problem, ALL))
     assert world.versions() == [3] * 3
 
 

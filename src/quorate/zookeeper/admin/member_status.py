@@ -107,7 +107,7 @@ class MemberStatus:
             **(history_view(terms[0].id, terms[-1].id) if terms else {}),
             MEMBERS: ", ".join(f"server.{sid}" for sid in sorted(member.configuration.voters)),
         }
-        return Health(view=view, internal_errors=errors)
+        return Health(cluster_problems=tuple(filter(None, [member.problem])), view=view, internal_errors=errors)
 
     @property
     def config(self) -> status.ConfigSummary:

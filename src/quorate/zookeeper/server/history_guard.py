@@ -7,7 +7,9 @@ The histories travel as *trailers* of votes and of LEADERINFO. Apache reads only
 (FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). A member that follows a leader without a trailer
 forgets its terms, and an unknown history conflicts with no other.
 
-A standalone server's history is a single term without voters, and all of it is committed.
+A standalone server's history is a single term without voters, and all of it is committed. If it meets an
+ensemble that began without it, only the operator knows whether a server has grown or an ensemble has got a used member.
+So neither side stops: they ignore each other, and report it.
 
 A vote shows only the terms of established epochs. Another leader may still commit what any other one has discarded.
 """
@@ -41,6 +43,11 @@ def _is_standalone(history: TermHistory) -> bool:
     return bool(history.end) and not any(term.voters for term in history.terms)
 
 
+def _began_without(ensemble: TermHistory, alone: TermHistory, sid: int, fork: int) -> bool:
+    """Return whether member ``sid`` brings a standalone server's history to an ensemble that it has never joined."""
+    return _is_standalone(alone) and not _is_standalone(ensemble) and not ensemble.has_heard(sid, fork)
+
+
 def _decode(trailer: bytes) -> TermHistory | None:
     return TermHistory.unpack(trailer[len(MAGIC) :]) if trailer.startswith(MAGIC) else None
 
@@ -64,6 +71,8 @@ class HistoryGuard:
         """The history in the last vote of each connected member, or None for Apache's servers."""
         self.conflicts: dict[int, int] = {}
         """The zxid of the fork, for each connected member that has another history."""
+        self.undecided: dict[int, str] = {}
+        """The description of each conflict between a standalone server's history and an ensemble's."""
 
     def recover(self, snapshot: int, last: int, current_epoch: int, written: Done) -> None:
         """Read the file, given the snapshot's zxid, the last durable one, and the epoch.
@@ -168,6 +177,7 @@ class HistoryGuard:
         """Forget all members except ``sids``, because a member may reconnect with another disk."""
         self._peers = {sid: theirs for sid, theirs in self._peers.items() if sid in sids}
         self.conflicts = {sid: fork for sid, fork in self.conflicts.items() if sid in sids}
+        self.undecided = {sid: text for sid, text in self.undecided.items() if sid in sids}
 
     def compare(self, active: Configuration, serving: bool, only: int = -1) -> str | None:
         """Compare our history with those of all peers, or ``only`` one. Return the reason to stop, or None."""
@@ -178,13 +188,18 @@ class HistoryGuard:
             fork = 0 if theirs is None else fork_of(ours, theirs)
             if theirs is None or not fork:
                 self.conflicts.pop(sid, None)
+                self.undecided.pop(sid, None)
                 if serving and sid in active.voters:
                     self._record_voter(sid, 0 if theirs is None else theirs.end)
                 continue
             known = sid in self.conflicts
             self.conflicts[sid] = fork
             left = [voter for voter in active.voters if voter not in self.conflicts]
-            if not active.is_quorum(left) or (sid in active.voters and not ours.has_heard(sid, fork)):
+            if _began_without(theirs, ours, self._my_id, fork) or _began_without(ours, theirs, sid, fork):
+                self.undecided[sid] = self._describe(sid, theirs, fork)
+                if not known:
+                    log.error("%s", self.undecided[sid])
+            elif not active.is_quorum(left) or (sid in active.voters and not ours.has_heard(sid, fork)):
                 reason = self._describe(sid, theirs, fork)
             elif not known:
                 log.warning("ignoring member %d, whose history differs from this member's from zxid %#x", sid, fork)
@@ -201,14 +216,18 @@ class HistoryGuard:
         own, other = (f"{term_at(h.terms, fork)} (committed up to {h.end:#x})" for h in (self.history, theirs))
         rejoin = f"run `quorate rejoin zookeeper {self._config_file}`"
         advice = f"If a volume is not mounted, mount it. To give up this member's history, {rejoin}"
-        ours = self.history
-        if _is_standalone(ours) and not _is_standalone(theirs) and not theirs.has_heard(self._my_id, fork):
+        if _began_without(theirs, self.history, self._my_id, fork):
             advice = (
-                "This member has the data of a standalone server, and the others began without it. To keep it, run"
-                " quorate rejoin zookeeper on each of the others, as their logs say, and start all members"
+                "This member has the data of a standalone server, and the others began without it. To keep it, stop"
+                " the others, run quorate rejoin zookeeper on all of them, and only then start them. To give it up,"
+                " run that command here instead"
             )
-        elif _is_standalone(theirs) and not _is_standalone(ours) and not ours.has_heard(sid, fork):
-            advice = f"Member {sid} has the data of a standalone server. To keep it, {rejoin}, and start all members"
+        elif _began_without(self.history, theirs, sid, fork):
+            advice = (
+                f"Member {sid} has the data of a standalone server. To keep it in place of this ensemble's, stop all"
+                f" members but that one, {rejoin} on each, and only then start them. To give it up, run that command"
+                f" on member {sid} instead"
+            )
         return (
             f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"
             f" member {sid} has {other}; they are never merged, and no transaction was changed. {advice}"

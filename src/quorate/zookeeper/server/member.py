@@ -238,10 +238,10 @@ class ZooKeeperMember(Driver):
 
     @property
     def problem(self) -> str | None:
-        """The reason why this member abstains from elections, with the remedy, or None."""
-        if self.peer is None or not self.peer.replica.incomplete:
-            return None
-        return lost_history.describe(self.config, self.peer.replica.lost)
+        """The reason why this member abstains or is kept apart from another, with the remedy, or None."""
+        if self.peer is not None and self.peer.replica.incomplete:
+            return lost_history.describe(self.config, self.peer.replica.lost)
+        return None if self._histories is None else next(iter(self._histories.undecided.values()), None)
 
     def _check_recovered(self, found: Recovery, recovered: Recovered) -> None:
         """Raise MembershipError unless the member list fits the data, or UsageError if no leader can repair it."""
