@@ -197,7 +197,7 @@ DIAGRAMS: Final = {
         ],
         [
             (r"send \S+ ((?:Prepare|Promise) ballot [\d.]+)", r"\1"),
-            (r"send \S+ (AcceptSync ballot \S+) index 1", r"\1\nindex 1 (no-op)"),
+            (r"send \S+ (AcceptSync ballot \S+) index 1\.\.2", r"\1\nindex 1, 2 (no-op, members)"),
             (r"send \S+ (Accept ballot \S+ index \d+)", r"\1"),
             (r"send \S+ (Accepted ballot \S+) last (\d+)", r"\1 index \2"),
             ("role .* leads", "# ready to serve"),

@@ -1,4 +1,4 @@
-"""Which members have a vote (docs/decisions/0051).
+"""The rules that give a member its vote (docs/decisions/0051).
 
 A vote belongs to a journal, not to a sid, because a member with a new journal has forgotten what it promised and
 accepted. So each journal has a random id. The configuration records it, and a member announces it on each connection.
@@ -19,7 +19,7 @@ from quorate.consensus.paxos.members import DIRECTORY, PEER, Members, PaxosMembe
 from quorate.consensus.paxos.settings import PaxosSettings
 
 Announced = Mapping[int, PaxosMember]
-"""What this member and the connected ones say about themselves. It is empty in a group that trusts its disks."""
+"""The announcements of this member and the connected ones. It is empty in a group that trusts its disks."""
 
 REVOKED: Final = 2
 """The id of no journal."""
@@ -59,7 +59,7 @@ def electorate(
 ) -> list[int]:
     """Return the members that count if this one and ``present`` hold an election. It fails without this member.
 
-    ``last`` is the last index of the best log. If too few have a vote, but all take part, nobody can hold a
+    ``last`` is the last index of the best log. If too few have a vote, but all take part, none can hold a
     promise that another has forgotten. All then count, provided that the log is known to be complete (as in a group of
     two), or is to be taken as it is (after a restore, or with ``adopts_best_log``).
     """

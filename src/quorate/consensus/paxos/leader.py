@@ -459,15 +459,15 @@ class PaxosLeader:
             return
         self.unrecorded = False
         for record in log.members:
-            follower, wanted = self._followers.get(record.sid), admission.updated(record, announced)
-            if follower is None or (follower.votes and wanted == record):
+            follower, new = self._followers.get(record.sid), admission.updated(record, announced)
+            if follower is None or (follower.votes and new == record):
                 continue
             self.unrecorded = True
             if not follower.votes and not self._may_admit(follower):
                 continue
             if record.journal != admission.REVOKED and not admission.may_vote(record, announced):
-                wanted = PaxosMember(record.sid, record.addresses, admission.REVOKED, record.rules)
-            self.propose(PaxosEntry(Kind.MEMBERS, pack([wanted if one is record else one for one in log.members])))
+                new = PaxosMember(record.sid, record.addresses, admission.REVOKED, record.rules)
+            self.propose(PaxosEntry(Kind.MEMBERS, pack([new if one is record else one for one in log.members])))
             return
 
     def _may_admit(self, follower: _Follower) -> bool:

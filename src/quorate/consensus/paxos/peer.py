@@ -132,7 +132,7 @@ class PaxosPeer:
         self.following = 0
         """The ballot of the leader that this member follows, or 0 after an election timeout."""
         self.announced: dict[int, PaxosMember] = {} if own is None else {own.sid: own}
-        """What this member and the connected ones say about themselves."""
+        """The announcements of this member and the connected ones."""
         self.joining = False
         """True if the cluster is known to exist, so that this member helps to begin none."""
         self._first_election = own is not None

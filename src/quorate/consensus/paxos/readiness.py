@@ -1,4 +1,4 @@
-"""Why a member is not ready, and what the operator can do about it (docs/decisions/0051, rule 3)."""
+"""The reasons why a member is not ready, and their remedies (docs/decisions/0051, rule 3)."""
 
 from collections.abc import Callable
 
