@@ -1,0 +1,36 @@
+"""The invariants of the random operator detect the faults that decision 51 removed, when they are planted again."""
+
+from pathlib import Path
+
+import pytest
+from tests.mutation.bugs import Patch, patched
+from tests.simulation.operator.test_random_operator import replay
+
+from quorate.consensus.paxos import readiness
+from quorate.kafka.log_dir_checks import Survey
+from quorate.zookeeper.server import history_guard
+
+BUGS = {
+    "an empty member is healthy": (
+        Patch(readiness, "problem", lambda group, *_: None if group.leader else "there is no leader"),
+        ("store", "wipe 1; repair"),
+        "the status is green, but member 1 lacks",
+    ),
+    "a missing log directory is used": (
+        Patch(Survey, "require_formatted", lambda _: None),
+        ("kafka-single", "unmount 1 second; start 1"),
+        "do not exist",
+    ),
+    "an empty ensemble overrides a standalone server": (
+        Patch(history_guard, "fork_of", lambda *_: 0),
+        ("zookeeper-standalone", "edit; start 2; start 3; repair"),
+        "do not exist|no file has",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_fault_is_detected(name: str, tmp_path: Path) -> None:
+    bug, (cluster, sequence), symptom = BUGS[name]
+    with patched(bug), pytest.raises(AssertionError, match=symptom):
+        replay(cluster, sequence, tmp_path)

@@ -1,0 +1,57 @@
+"""The random operator in virtual time (docs/verification/operator-matrix.md).
+
+To repeat a failure, add the sequence from its note to ``SEQUENCES``.
+"""
+
+from pathlib import Path
+from random import Random
+
+import pytest
+from tests.support import soaking
+from tests.support.random_operator.clusters import CLUSTERS
+from tests.support.random_operator.machine import choose, explore
+from tests.support.random_operator.model import Operator
+from tests.support.random_operator.virtual import VirtualSystem
+
+SEQUENCES = [
+    ("zookeeper-standalone", "edit; start 3; start 2; repair"),
+]
+"""The shrunk sequences of the faults that random runs have found."""
+IN_CI = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dynamic": 1}
+"""The number of sequences with fixed seeds."""
+STEPS = 8
+SEQUENCE_S = 10.0
+"""The usual duration of a random sequence."""
+
+
+def replay(cluster: str, sequence: str, root: Path) -> None:
+    with Operator(CLUSTERS[cluster](root, VirtualSystem())) as operator:
+        operator.replay(sequence)
+
+
+def test_status_is_red_until_a_replaced_disk_has_the_data(tmp_path: Path) -> None:
+    replay("store", "wipe 1; repair", tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
+def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path: Path) -> None:
+    replay(cluster, sequence, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cluster", "seed"), [(name, seed) for name, count in IN_CI.items() for seed in range(count)])
+def test_fixed_seed(cluster: str, seed: int, tmp_path: Path) -> None:
+    """Hypothesis does not choose here, because its choices depend on the modules that other tests have imported."""
+    choice = Random(f"{cluster} {seed}")
+    with Operator(CLUSTERS[cluster](tmp_path, VirtualSystem(seed))) as operator:
+        for _ in range(STEPS // 2):
+            choose(operator, choice)
+        operator.replay("repair; write")
+
+
+@pytest.mark.soak
+@pytest.mark.chaos
+@pytest.mark.parametrize("cluster", CLUSTERS)
+def test_random_sequences(cluster: str) -> None:
+    explore(lambda root: CLUSTERS[cluster](root, VirtualSystem()), soaking.rounds(2, SEQUENCE_S), STEPS, shrink=True)
