@@ -6,13 +6,14 @@ import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.simulation.operator.test_random_operator import replay
 
-from quorate.consensus.paxos import readiness
+from quorate.common.health import Health
+from quorate.consensus.paxos import health
 from quorate.kafka.log_dir_checks import Survey
 from quorate.zookeeper.server import history_guard
 
 BUGS = {
     "an empty member is healthy": (
-        Patch(readiness, "problem", lambda group, *_: None if group.leader else "there is no leader"),
+        Patch(health, "Health", lambda *_: Health("")),
         ("store", "wipe 1; repair"),
         "the status is green, but member 1 lacks",
     ),
@@ -21,10 +22,10 @@ BUGS = {
         ("kafka-single", "unmount 1 second; start 1"),
         "do not exist",
     ),
-    "an empty ensemble overrides a standalone server": (
+    "a standalone server's history is not compared": (
         Patch(history_guard, "fork_of", lambda *_: 0),
         ("zookeeper-standalone", "edit; start 2; start 3; repair"),
-        "do not exist|no file has",
+        "the status stays red, and no message has a remedy",
     ),
 }
 

@@ -14,6 +14,9 @@ from tests.support.random_operator.model import Operator
 from tests.support.random_operator.virtual import VirtualSystem
 
 SEQUENCES = [
+    ("store", "edit; readdress 1; repair"),
+    ("store", "grow; restore 2; readdress 2; repair"),
+    ("store", "shrink 1; restore 3; readdress 3; repair"),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""

@@ -15,6 +15,7 @@ from tests.support.random_operator.system import System
 class Consul(Servers):
     """Servers with ``bootstrap_expect`` and ``retry_join``."""
 
+    moves_without_a_command = True
     lost_quorum = r"peers\.(info|json)"
 
     def __init__(self, root: Path, system: System, size: int = 3) -> None:

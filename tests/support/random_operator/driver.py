@@ -20,6 +20,8 @@ class Driver(ABC):
     """The names of each member's volumes."""
     unsupported: frozenset[str] = frozenset()
     """The kinds of steps that the service does not have."""
+    moves_without_a_command = False
+    """Whether a member on new addresses contacts the stored ones of the others."""
     lost_quorum = r"quorate restore"
     """A pattern in the message that sends the operator to :meth:`recover`."""
 

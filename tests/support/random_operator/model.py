@@ -129,7 +129,9 @@ class Operator:
                     steps += [Step("wipe", node, name) for name in names]
                     kinds += ["restore"] * (node in self.volumes.backed_up)
             steps += [Step(kind, node) for kind in (*kinds, "readdress")]
-        steps += [Step("copy")] * (self.volumes.backed_up >= set(members))
+        # Exemption: the copy of a member that is down looks like that member after a move.
+        if self._is_sound() or not self.driver.moves_without_a_command:
+            steps += [Step("copy")] * (self.volumes.backed_up >= set(members))
         if self._is_sound():
             steps += [Step("shrink", node) for node in members if len(members) > 1]
             steps += [Step("grow")] * (len(members) < MEMBERS_MAX) + [Step("edit")] * (len(members) + 2 <= MEMBERS_MAX)
