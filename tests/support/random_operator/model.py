@@ -371,7 +371,7 @@ class Operator:
                 driver.settle()
                 if driver.green():
                     return done
-            done += self._follow(self._advice(done), again=_CONFLICT in done)
+            done.extend(self._follow(self._advice(done), again=_CONFLICT in done))
         raise AssertionError(f"the remedies do not help: {done}")
 
     def _has_exited(self) -> bool:
