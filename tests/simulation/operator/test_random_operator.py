@@ -17,6 +17,7 @@ SEQUENCES = [
     ("store", "edit; readdress 1; repair"),
     ("store", "grow; restore 2; readdress 2; repair"),
     ("store", "shrink 1; restore 3; readdress 3; repair"),
+    ("store", "readdress 3; repair; restore 1; repair"),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""

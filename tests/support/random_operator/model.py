@@ -395,7 +395,8 @@ class Operator:
                 elif _OFFLINE.match(command):
                     if node in mistaken and not _FOUNDS.search(command):
                         advice[node] = command
-                elif self._edited and _CHANGES_MEMBERS.match(command):
+                # A restored directory may have the addresses from before a move.
+                elif _CHANGES_MEMBERS.match(command) and (self._edited or (node in mistaken and " move " in command)):
                     advice[node] = command
             if self._added and _UNDO in text:
                 advice[node] = _UNDO
