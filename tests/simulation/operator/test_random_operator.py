@@ -18,6 +18,7 @@ SEQUENCES = [
     ("store", "grow; restore 2; readdress 2; repair"),
     ("store", "shrink 1; restore 3; readdress 3; repair"),
     ("store", "readdress 3; repair; restore 1; repair"),
+    ("kafka-image", "unmount 2; start 2; repair"),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""

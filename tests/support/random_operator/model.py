@@ -169,14 +169,18 @@ class Operator:
         # A second look finds a file that a server has renamed during the first.
         erased = self.acknowledged - self.volumes.all_items()
         assert not erased or not erased - self.volumes.all_items(), f"no file has {sorted(erased)} any more"
+        visible = set().union(*map(self.volumes.mounted_items, self.driver.members))
+        expected = set(self.acknowledged)
+        # Exemption: a mount point that is formatted automatically looks like a new disk.
+        if self.driver.empty_members_vote(len(self.driver.members)):
+            expected -= {item for item in expected - visible if item.startswith("single")}
         if self.driver.green():
             # Exemption: no member can miss an item that is only on volumes that are not mounted.
-            visible = set().union(*map(self.volumes.mounted_items, self.driver.members))
-            self._check_served(self.acknowledged & visible if self._forked else self.acknowledged)
+            self._check_served(expected & visible if self._forked else expected)
         # Exemption: a quorum that has forgotten an item serves without it, until a member that has it returns.
         elif not self._forked:
             for node in filter(self.driver.running, self.driver.members):
-                self._read(node, self.acknowledged)
+                self._read(node, expected)
 
     def _read(self, node: int, items: set[str]) -> set[str]:
         """Return the items that a member serves. It may fail to respond, but must not give a wrong response."""
