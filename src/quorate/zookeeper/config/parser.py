@@ -420,6 +420,7 @@ class _Parser:
         self.finish_local_sessions()
         self.finish_sessions()
         self.finish_members()
+        config.create_database |= config.standalone  # In Apache, the setting only withholds a vote.
         self.finish_client_addresses()
         self.finish_reconfig()
         self.finish_tls()
@@ -549,14 +550,14 @@ class _Parser:
         config = self.config
         if config.standalone:
             return
-        active_file = os.path.join(config.data_dir, FALLBACK_ACTIVE)
+        listed, active_file = config.ensemble, os.path.join(config.data_dir, FALLBACK_ACTIVE)
         for stored in self.read_stored(active_file):
             if stored.version <= config.ensemble.version:
                 continue
             if stored.reconfigured:
                 if not config.reconfig_enabled:
                     self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
-                self.check_addresses_unedited(stored, active_file)
+                self.check_addresses_unedited(listed, stored, active_file)
                 config.overridden = config.ensemble
                 self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
                 config.unlisted, config.ensemble, config.ensemble_file = config.myself, stored, active_file
@@ -567,13 +568,15 @@ class _Parser:
         if config.reconfig_enabled:
             newest = max([config.ensemble, *self.read_stored(*next_files)], key=lambda stored: stored.version)
             config.pending = None if newest is config.ensemble else newest
+            if config.pending is not None and self.exists(next_files[1]):
+                self.check_addresses_unedited(listed, config.pending, next_files[1])
         elif unfinished := next(filter(self.exists, next_files if self.dynamic_file else next_files[1:]), ""):
             raise ConfigError("a reconfiguration is not finished, expected reconfigEnabled=true", unfinished)
 
-    def check_addresses_unedited(self, stored: Configuration, file: str) -> None:
+    def check_addresses_unedited(self, listed: Configuration, stored: Configuration, file: str) -> None:
         """Refuse an edit that the list in ``file`` would override. A copy of the data would join its original."""
         for before in self.read_stored(os.path.join(self.config.data_dir, FALLBACK_GIVEN)):
-            for server in self.config.ensemble.servers:
+            for server in listed.servers:
                 used = stored.server(server.id)
                 if used is None or _same_addresses(server, used) or _same_addresses(server, before.server(server.id)):
                     continue

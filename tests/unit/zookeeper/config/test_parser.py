@@ -376,15 +376,17 @@ def test_list_in_data_dir_is_used_after_a_reconfig_or_if_it_is_equal(settings: s
     assert any("out of date" in warning for warning in config.warnings) == (used and "server.4" in settings)
 
 
-def test_edited_address_is_not_overridden_by_the_list_in_data_dir() -> None:
+@pytest.mark.parametrize("file", ["/data/quorate_dynamic", "/data/quorate_dynamic_next"])
+def test_edited_address_is_not_overridden_by_the_list_in_data_dir(file: str) -> None:
     """A copy of the data would otherwise dial the members of its original."""
 
     def start(listed: str, before: str) -> int:
         lines = "server.1=a:1:2\nserver.2={}\nserver.3=c:1:2\n"
-        files = {"/data/quorate_dynamic": lines.format("moved:1:2") + "version=100000001"}
+        files = {file: lines.format("moved:1:2") + "version=100000001"}
         files["/data/quorate_given"] = lines.format(before)
         text = "dataDir=/data\ninitLimit=1\nsyncLimit=1\nreconfigEnabled=true\n" + lines.format(listed)
-        return read(text, "1", **files).ensemble.version
+        config = read(text, "1", **files)
+        return (config.pending or config.ensemble).version
 
     for listed in ("b:1:2", "moved:1:2", "0.0.0.0:1:2"):
         assert start(listed, "b:1:2") == 0x100000001
