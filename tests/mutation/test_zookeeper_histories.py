@@ -67,8 +67,8 @@ VOLUME_BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     ),
     "empty-mount-point-is-overlooked": (
         _overlook("log_missing"),
-        volumes.test_missing_log_is_noticed_before_the_superblock_names_it,
-        "votes without the logs",
+        partial(volumes.test_logs_are_needed_only_after_a_crash, volumes.ALL),
+        "serves without the logs",
     ),
     "foreign-log-is-overlooked": (_overlook("foreign"), volumes.test_log_of_another_member_is_refused, "mixes two"),
     "standalone-history-has-no-identity": (

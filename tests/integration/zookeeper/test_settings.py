@@ -1,5 +1,6 @@
 """Settings of zoo.cfg whose effect is visible to clients."""
 
+import shutil
 import socket
 import struct
 from pathlib import Path
@@ -89,3 +90,14 @@ def test_missing_log_directory_is_not_created_without_autocreate(tmp_path: Path)
     assert (member.folder / "set-aside-1/version-2/snapshot.0").exists()
     with ensemble:
         assert member.mode == "standalone"
+
+
+def test_standalone_server_keeps_its_data_if_only_data_dir_outlasts_a_stop(tmp_path: Path) -> None:
+    """Many compose files mount only /data. As in Apache, db.autocreate does not concern a standalone server."""
+    folder = tmp_path / "datalog"
+    ensemble = Ensemble([OURS], tmp_path, {"dataLogDir": str(folder), "db.autocreate": "false"})
+    for expected in (Code.OK, Code.NODE_EXISTS):
+        with ensemble, RawClient("127.0.0.1", ensemble.member(1).client_port) as client:
+            assert client.call(Op.CREATE, create_body("/kept"))[-1].err == expected
+            assert ensemble.member(1).stop() == 0
+        shutil.rmtree(folder)

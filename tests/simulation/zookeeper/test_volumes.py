@@ -41,6 +41,16 @@ class VolumeWorld(OperatedWorld):
             self.volume(sid, LOG).wipe()
         return images
 
+    def shut_down(self, *sids: int) -> None:
+        """Stop the members as SIGTERM does."""
+        errors: list[object] = []
+        for member in filter(None, map(self.member, sids)):
+            member.stop()
+            member.cover_log(self.scheduler.now + SECOND, errors.append)
+        self.run(duration=SECOND)
+        assert errors == [None] * len(sids)
+        self.stop(*sids)
+
     def mount_log(self, sid: int, image: Image) -> None:
         vars(self.volume(sid, LOG)).update(deepcopy(image[LOG]))
 
@@ -95,6 +105,45 @@ def test_members_without_their_logs_wait_for_them(unmounted: tuple[int, ...], la
     assert (world.versions(), world.refused) == ([6] * 3, {})
 
 
+@pytest.mark.parametrize("members", [(1,), ALL])
+def test_logs_are_needed_only_after_a_crash(members: tuple[int, ...]) -> None:
+    """Containers that keep only dataDir are recreated."""
+    world = VolumeWorld(1)
+    world.members = members
+    world.run(*members)
+    for writes in (3, 0, 3):
+        if writes:
+            world.write(writes)
+        world.shut_down(*members)
+        world.unmount_logs(*members)
+        world.run(*members)
+    assert (set(world.versions()), world.refused) == ({6}, {})
+    early = {sid: world.image(sid)[-1] for sid in members}
+    world.write(3)
+    world.stop(*members)
+    for sid, superblock in early.items():
+        world.mount(sid, [*world.image(sid)[:-1], superblock])
+    world.unmount_logs(*members)
+    world.run(*members)
+    assert "mount it" in world.refused.get(1, world.problem(1)), "serves without the logs"
+    assert set(world.versions()) == {-1}
+
+
+@pytest.mark.parametrize("members", [(1,), ALL])
+def test_transaction_in_flight_at_a_clean_stop_matters_only_in_an_ensemble(members: tuple[int, ...]) -> None:
+    world = VolumeWorld(1)
+    world.members = members
+    world.run(*members)
+    world.write(3)
+    running = list(filter(None, map(world.member, members)))
+    while any(member.store.last_zxid == member.server.tree.last_zxid for member in running):  # A session expires.
+        world.scheduler.step()
+    world.shut_down(*members)
+    world.unmount_logs(*members)
+    world.run(*members)
+    assert set(world.versions()) == {-1 if members == ALL else 3}
+
+
 def test_operator_accepts_the_loss_of_all_logs() -> None:
     world = written()
     world.unmount_logs(*ALL)
@@ -118,19 +167,6 @@ def test_member_is_complete_again_when_its_log_is_back() -> None:
         world.mount_log(sid, images[sid])
     world.run(1, 2)
     assert world.versions() == [6, 6, -1], "distrusts an intact log"
-
-
-def test_missing_log_is_noticed_before_the_superblock_names_it() -> None:
-    world = VolumeWorld(1)
-    world.run(*ALL)
-    early = [world.image(sid)[-1] for sid in ALL]
-    world.write(3)
-    world.stop(*ALL)
-    for sid, superblock in zip(ALL, early, strict=True):
-        world.mount(sid, [*world.image(sid)[:-1], superblock])
-    world.unmount_logs(*ALL)
-    world.run(*ALL)
-    assert world.waits(), "votes without the logs"
 
 
 @pytest.mark.parametrize("replaced", [(3,), (2, 3)])

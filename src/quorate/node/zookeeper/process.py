@@ -17,7 +17,7 @@ from quorate.common.time_units import MILLISECOND
 from quorate.consensus.superblock import Superblock
 from quorate.consensus.zab.configuration import WILDCARD, Address
 from quorate.consensus.zab.listeners import Listeners
-from quorate.errors import UnavailableError, UsageError
+from quorate.errors import StorageError, UnavailableError, UsageError
 from quorate.net.http.message import OversizeHandler, Router
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
@@ -246,6 +246,14 @@ class MemberProcess:
         self._purger.stop()
         self._pauses.stop()
         self.member.stop()
+        if self._env.stop_signal:
+            self.member.cover_log(self._env.now() + loop.STOP_TIMEOUT // 2, partial(self._close, stopped))
+        else:
+            self._close(stopped, None)
+
+    def _close(self, stopped: Callable[[], None], error: StorageError | None) -> None:
+        if error is not None:
+            log.warning("the next start needs dataLogDir, because the last snapshot failed: %s", error)
         for disk in self._disks:
             disk.close()
         for tls in self._tls:

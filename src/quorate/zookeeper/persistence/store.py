@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
@@ -252,6 +252,29 @@ class Store:
         self._cancel_snapshot()
         if self._superblock is not None:
             self._superblock.flush()
+
+    def cover_log(self, tree: DataTree, standalone: bool, deadline: int, done: Done) -> None:
+        """After ``stop``, write a snapshot of ``tree``, so that the next start does not need a separate dataLogDir.
+
+        The snapshot is cancelled at ``deadline``. Only a ``standalone`` server knows that what it has logged, but not
+        applied, was never acknowledged.
+        """
+        zxid = tree.last_zxid
+        marking: list[Step] = [(self._data_disk, [Write(volumes.COVERED, 0, [b""]), Sync(FOLDER)])]
+
+        def written(error: StorageError | None) -> None:
+            if error is None and self.snapshot_zxid == zxid and (standalone or zxid >= self._txn_log.last_zxid):
+                self._lower_durable_end(zxid, partial(self._steps, marking, done), done)
+            else:
+                done(error)
+
+        if not self._settings.separate or self._postponed is not None:
+            done(None)
+            return
+        self._env.call_at(deadline, self._cancel_snapshot)
+        # A cancelled snapshot may have the same name, so it must have ended on both disks.
+        begin = _continuation(partial(self.take_snapshot, tree, written), done)
+        self._data_disk.submit([], _continuation(partial(self._run, self._txn_log.flush, begin, False), done))
 
     # ---- the superblock
 
@@ -522,7 +545,7 @@ class Store:
 
             self._data_disk.submit([Remove(temporary)], removed)
 
-        writer = self._writer = self._writer_of(tree, temporary, _PAUSE_FACTOR, written)
+        writer = self._writer = self._writer_of(tree, temporary, 0 if self._stopped else _PAUSE_FACTOR, written)
         writer.start()
 
     def _writer_of(self, tree: DataTree, path: str, pause: int, done: Done) -> SnapshotWriter:

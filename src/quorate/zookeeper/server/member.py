@@ -315,6 +315,13 @@ class ZooKeeperMember(Driver):
         self.election_links.close()
         self.quorum_links.close()
 
+    def cover_log(self, deadline: int, done: Done) -> None:
+        """Call ``Store.cover_log`` after ``stop``. The member must not have failed, which may damage the tree."""
+        if self._deferred:  # The tree may belong to a history that the store has replaced.
+            done(None)
+        else:
+            self.store.cover_log(self.server.tree, self.peer is None, deadline, done)
+
     # ---- the drain
 
     def _carry_out(self) -> None:
