@@ -194,8 +194,8 @@ class _LogLoader:
 
     def _begin_empty_log(self, recovery: LogRecovery) -> None:
         """Replace all segments by an empty one at the log start offset, which none of them reaches."""
-        folder, start = self._folder, self._start_offset
-        recovery.drop(0)
+        folder, start, listed = self._folder, self._start_offset, self._manifest.segments
+        recovery.drop(0, deleted=bool(listed) and listed[0].base >= start)
         recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in self._snapshots]
         recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
         recovery.producers = ProducerStateManager()

@@ -258,13 +258,16 @@ class LogRecovery:
             yield volume.submit(Write(target, position - start, [data]))
         yield volume.flush(target)
 
-    def drop(self, number: int) -> None:
-        """End the log before the segment with index ``number``, and set the segments from there on aside."""
+    def drop(self, number: int, *, deleted: bool = False) -> None:
+        """End the log before the segment with index ``number``, and set the segments from there on aside.
+
+        With ``deleted``, their deletion was interrupted, so they are removed.
+        """
         for segment in self._segments[number:]:
             self.operations += [
                 Remove(path_of(segment.folder, segment.base_offset, x)) for x in (INDEX, TIME_INDEX, ABORTED)
             ]
-            if self._volume.disk.size(segment.path):
+            if not deleted and self._volume.disk.size(segment.path):
                 self.lost = True
                 target = damaged_path(segment.path, self._volume.env.wall_ms())
                 log.warning("%s is not contiguous with the log; renaming it to %s", segment.path, target)

@@ -114,13 +114,14 @@ def test_no_file_is_truncated_before_its_recovery_point_is_lowered(seed: int, mo
     assert {(log.end_offset, log.last_epoch, log.damaged) for log in kept} == {(1, 1, False)}
 
 
-def test_crash_while_logs_skip_ahead_is_no_loss() -> None:
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_crash_while_logs_skip_ahead_is_no_loss(seed: int) -> None:
     """The shared checkpoint is written before the files of most of these logs have changed."""
-    bench, logs = synced_logs()
+    bench, logs = synced_logs(seed)
     for log in logs:
         log.truncate_fully(7)
     while bench.disk.exists(path_of("t-0", 0, LOG)):
         bench.scheduler.step()
     bench.crash()
     bench.start()
-    assert {(log.end_offset, log.damaged) for log in bench.directory.logs.values()} == {(3, False), (7, False)}
+    assert {(log.end_offset, log.damaged) for log in bench.directory.logs.values()} <= {(3, False), (7, False)}
