@@ -20,13 +20,13 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from quorate.kafka.log.file_names import LOG
 
 
-def stored(volumes: Iterable[VirtualFiles]) -> set[str]:
-    """Return the records of topic ``t`` on these volumes, also those that were set aside."""
+def stored(volumes: Iterable[VirtualFiles], marker: str = LOG) -> set[str]:
+    """Return the records of topic ``t`` in the files whose name has ``marker``. By default, these are all."""
     return {
         value
         for files in volumes
         for path, file in files.files.items()
-        if path.startswith("t-0") and LOG in path
+        if path.startswith("t-0") and marker in path
         for value in values(bytes(file.data))
     }
 
@@ -83,3 +83,4 @@ def test_committed_records_that_a_lagging_leader_lacks_are_set_aside() -> None:
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
     assert (read_records(nodes), log_of(nodes, 2).end_offset) == (RECORDS, len(RECORDS))
     assert stored([nodes.files(2)]) == {*RECORDS, "late"}
+    assert stored([nodes.files(2)], ".damaged") == {"late"}, "the records that the leader has stay in the log"

@@ -444,7 +444,7 @@ class PartitionLog(LogFiles):
             truncation.truncate(self, offset)
 
     def set_aside(self, offset: int) -> None:
-        """Truncate to ``offset`` or earlier, as ``truncate`` does, but keep the removed segments as ``*.damaged``."""
+        """Truncate as ``truncate`` does, but keep the removed records as ``*.damaged``."""
         if self.volume.error is not None:
             raise self.volume.failure()
         self.tasks.cancel_truncation()

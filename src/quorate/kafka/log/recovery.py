@@ -15,7 +15,7 @@ from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.producer_state import AbortedTxn, ProducerStateManager
-from quorate.kafka.log.scanner import CHUNK, SegmentScanner, index_batch, read_snapshot, restore_producers
+from quorate.kafka.log.scanner import CHUNK, SegmentScanner, copy_aside, index_batch, read_snapshot, restore_producers
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.volume import Step, Steps, Volume
@@ -250,13 +250,7 @@ class LogRecovery:
         if not keep:
             return
         self.lost = True
-        volume = self._volume
-        target = damaged_path(path, volume.env.wall_ms())
-        log.warning("%s: the bytes from %d on are set aside as %s", path, start, target)
-        for position in range(start, end, CHUNK):
-            data = yield volume.read(path, position, CHUNK)
-            yield volume.submit(Write(target, position - start, [data]))
-        yield volume.flush(target)
+        yield from copy_aside(self._volume, path, start, end)
 
     def drop(self, number: int, *, deleted: bool = False) -> None:
         """End the log before the segment with index ``number``, and set the segments from there on aside.

@@ -13,7 +13,7 @@ from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.reader import read_aborted, retry_until_stable, seek
-from quorate.kafka.log.scanner import reopen, restore_producers
+from quorate.kafka.log.scanner import copy_aside, reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, LogSegment
 from quorate.kafka.log.transaction_index import ENTRY_SIZE, count_before
 from quorate.kafka.log.volume import Step, Steps
@@ -56,24 +56,24 @@ def repair(log: LogFiles) -> None:
     if log.health.damage is None:
         log.repaired()
     else:
-        set_aside(log, log.repair_offset)
+        set_aside(log, log.segments.containing(log.repair_offset).base_offset)
 
 
 def set_aside(log: LogFiles, offset: int) -> None:
-    """Truncate to the start of the segment that contains ``offset``, and keep the removed segments under new names."""
-    log.tasks.begin_truncation(_truncate(log, log.segments.containing(offset).base_offset, keeps=True))
+    """Truncate as ``truncate`` does, but keep the removed records in ``*.damaged`` files."""
+    log.tasks.begin_truncation(_truncate(log, offset, keeps=True))
 
 
 def _truncate(log: LogFiles, offset: int, *, keeps: bool) -> Steps:
     damage = log.health.damage  # the offset of a repair holds only for this damage
     yield log.volume.pause
     try:
-        plan = yield from retry_until_stable(log, partial(_plan, log, offset))
+        plan = yield from retry_until_stable(log, partial(_plan, log, offset, keeps))
     except KafkaError:
         plan = None  # the log has damage before the offset, or its directory has failed
     log.tasks.end_truncation()
     if plan is not None and damage is log.health.damage:
-        operations = _set_aside(log, plan.number) if keeps else []
+        operations = _set_aside(log, plan) if keeps else []
         if plan.kept.size:
             for suffix, size in (
                 (INDEX, plan.kept.saved_entries * INDEX_ENTRY.size),
@@ -88,8 +88,11 @@ def _truncate(log: LogFiles, offset: int, *, keeps: bool) -> Steps:
     log.tasks.on_change()
 
 
-def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
-    """Read the state that the log needs after a truncation to ``offset``. Raises DamageError."""
+def _plan(log: LogFiles, offset: int, keeps: bool) -> Generator[Step, Any, _Plan]:
+    """Read the state that the log needs after a truncation to ``offset``. Raises DamageError.
+
+    With ``keeps``, also copy the end of a segment that stays in part.
+    """
     volume, number = log.volume, log.segments.index_of(offset)
     old = log.segments.all[number]
     kept = LogSegment(log.folder, old.base_offset, old.index_interval)
@@ -100,6 +103,8 @@ def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
         yield from read_aborted(
             log, old, lambda entries: kept.add_aborted(entries[: count_before(entries, kept.end) * ENTRY_SIZE])
         )
+        if keeps and 0 < kept.size < old.size:
+            yield from copy_aside(volume, old.path, kept.size, old.size)
     if log.producers.can_truncate(kept.end):
         return _Plan(number, kept, None)
     damages: list[Damage] = []
@@ -112,12 +117,13 @@ def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
     return _Plan(number, kept, producers)
 
 
-def _set_aside(log: LogFiles, number: int) -> list[Operation]:
-    """Rename the files of the segments from the index ``number`` on, and leave empty ones for ``_apply`` to remove."""
+def _set_aside(log: LogFiles, plan: _Plan) -> list[Operation]:
+    """Rename the files of the segments of which nothing stays, and leave empty ones for ``_apply`` to remove."""
+    first = plan.number + 1 if plan.kept.size else plan.number
     operations: list[Operation] = []
     now = log.volume.env.wall_ms()
     kept: list[LogSegment] = []
-    for segment in reversed(log.segments.all[number:]):
+    for segment in reversed(log.segments.all[first:]):
         if segment.size and log.volume.disk.exists(segment.path):
             renamed = LogSegment(log.folder, segment.base_offset, segment.index_interval)
             renamed.path, renamed.size = damaged_path(segment.path, now), segment.size
@@ -130,7 +136,7 @@ def _set_aside(log: LogFiles, number: int) -> list[Operation]:
         log.health.add_set_aside(SetAsideSegments(kept, log.end_offset, epochs, compacted))
     logger.warning(
         "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
-        *(log.folder, log.segments.all[number].base_offset, damaged_path("", now)),
+        *(log.folder, plan.kept.end, damaged_path("", now)),
     )
     return operations
 
