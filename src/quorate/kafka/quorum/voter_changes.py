@@ -2,7 +2,8 @@
 
 *Static quorum.* Each controller announces the node ids in its ``controller.quorum.voters``. The files differ during a
 rolling restart, so a list takes effect only when it is *agreed*: most of the voters that it keeps are connected, and
-all of these announce it. The files of the voters that it drops do not matter.
+all of these announce it. The files of the voters that it drops do not matter, because a controller's file must list
+itself. So it must keep at least half of the voters, or one node with an old file could drop all others.
 
 *Dynamic quorum* (KIP-853). The leader adds each controller that announces ``controller.quorum.auto.join.enable``. The
 quorum is dynamic when no connected voter announces a list.
@@ -28,7 +29,7 @@ def agreed_list(voters: Collection[int], lists: Mapping[int, Nodes]) -> Nodes | 
     for listed in set(lists.values()):
         kept = listed.intersection(voters)
         agrees = [lists[node] == listed for node in kept if node in lists]
-        if all(agrees) and 2 * len(agrees) > len(kept):
+        if all(agrees) and 2 * len(agrees) > len(kept) and 2 * len(kept) >= len(voters):
             agreed.append(listed)
     return agreed[0] if len(agreed) == 1 else None
 
@@ -96,11 +97,12 @@ class VoterChanges:
             return self._pending_dynamic()
         kept = listed & voters
         differ = [node for node in kept if lists.get(node, listed) != listed]
-        if not host.group.leader and 2 * len(kept) <= len(voters):
-            remedy = (
-                f"Start the controllers {_format(voters - listed)} once more, so that they can agree to it. If they are"
-                f" gone for good, stop this node, and run `{self._force}`"
-            )
+        dropped = _format(voters - listed)
+        force = f"If the controllers {dropped} are gone for good, stop this node, and run `{self._force}`"
+        if 2 * len(kept) < len(voters):
+            remedy = f"The list drops most of them. Correct it, or drop at most half at a time. {force}"
+        elif not host.group.leader and 2 * len(kept) == len(voters):
+            remedy = f"Start all voters once more, so that they can make the change. {force}"
         elif differ:
             remedy = f"Give the controllers {_format(differ)} the same list, and restart them"
             remedy += "" if self._node in voters else ", or stop this node if they have dropped it"

@@ -113,11 +113,11 @@ class Edited(Nodes):
         ({1: FIVE, 2: FIVE, 3: THREE, 4: FIVE, 5: FIVE}, None),
         ({1: FIVE, 2: FIVE, 4: FIVE}, FIVE),
         ({1: FIVE, 4: FIVE, 5: FIVE}, None),
-        ({1: (1,), 2: THREE, 3: THREE}, (1,)),
-        ({1: (1,), 2: (2, 3), 3: (2, 3)}, None),
+        ({1: (1, 2), 2: (1, 2), 3: THREE}, (1, 2)),
+        ({1: (1,), 2: THREE, 3: THREE}, None),
         ({1: (1, 2), 2: (), 3: ()}, None),
     ],
-    ids=["rolling", "one-down", "minority", "dropped", "split", "dynamic"],
+    ids=["rolling", "one-down", "minority", "dropped", "most-dropped", "dynamic"],
 )
 def test_list_needs_the_voters_that_it_keeps(lists: dict[int, tuple[int, ...]], agreed: tuple[int, ...] | None) -> None:
     found = agreed_list(THREE, {node: frozenset(listed) for node, listed in lists.items()})
@@ -167,14 +167,27 @@ def test_dead_voter_is_swapped() -> None:
     nodes.assert_settles((1, 2, 4))
 
 
-def test_shrinking_to_one_needs_the_others_or_force() -> None:
+def test_two_halves_with_their_own_lists_change_nothing() -> None:
+    left, right = frozenset((1, 2)), frozenset((3, 4))
+    assert agreed_list(left | right, {1: left, 2: left, 3: right, 4: right}) is None
+
+
+def test_old_file_of_one_node_does_not_drop_the_other_voters() -> None:
     nodes = Edited(THREE)
+    nodes.run([1], [1])
+    assert nodes.voters() == THREE
+    assert "drops most of them" in nodes.pending(1)
+    nodes.kill(1)
+    nodes.assert_settles(THREE)
+
+
+def test_shrinking_to_one_needs_the_others_or_force() -> None:
+    nodes = Edited((1, 2))
     nodes.kill(2)
-    nodes.kill(3)
     nodes.run([1], [1])
     assert 1 not in nodes.ready
     assert "`quorate member force 1.properties`" in nodes.pending(1)
-    nodes.run([2], THREE)
+    nodes.run([2], (1, 2))
     nodes.kill(2)
     nodes.assert_settles((1,))
 
