@@ -133,19 +133,19 @@ class Survey:
         self.require_formatted()
         config = self._config
         from_zookeeper = any(identity.version == 0 for identity in self.identities.values())
-        is_alone = list(config.voters) == [config.node_id]
-        if not (config.controller and self.with_partitions and (from_zookeeper or is_alone)) or self.has_metadata:
+        if self.has_metadata or not (config.controller and self.with_partitions):
             return
         if from_zookeeper:
             raise UsageError(
                 f"{self.with_partitions[0]} holds partitions whose metadata is in ZooKeeper ({PROPERTIES} has"
                 " version 0): migrate the cluster to KRaft with Apache Kafka 3.9 first"
             )
-        raise UsageError(
-            f"{self.with_partitions[0]} holds partitions, but the only controller finds no metadata in"
-            f" {config.metadata_dir}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the "
-            "partitions away"
-        )
+        if config.is_only_voter:
+            raise UsageError(
+                f"{self.with_partitions[0]} holds partitions, but the only controller finds no metadata in"
+                f" {config.metadata_dir}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move"
+                " the partitions away"
+            )
 
 
 class StorageDirectory(NamedTuple):
@@ -184,12 +184,11 @@ class StorageDirectories:
 
 def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str]) -> str:
     command = config.format_command
-    is_alone = config.controller and list(config.voters) == [config.node_id]
-    if cluster_id and is_alone and config.metadata_dir in unformatted:
+    if cluster_id and config.is_only_voter and config.metadata_dir in unformatted:
         return "Otherwise restore it from a backup, because no other controller has the metadata."
     if cluster_id:
         return f"If a disk was replaced or a log directory was added, run `{command} --join`."
-    if is_alone:
+    if config.is_only_voter:
         return f"For a new cluster, run `{command} --new-cluster`."
     new = f"run `{command} --new-cluster` on one controller" if config.controller else "format a controller first"
     return (

@@ -21,6 +21,7 @@ from quorate.common.settings import IgnoredSettings
 from quorate.consensus.paxos.host import JOINING
 from quorate.errors import UsageError
 from quorate.node.kafka import directories
+from quorate.node.maintenance import rejoin
 from quorate.node.maintenance.format_kafka import format_kafka, load
 
 DYNAMIC: dict[str, object] = {"controller.quorum.voters": None, "controller.quorum.bootstrap.servers": "a:1,b:1"}
@@ -94,6 +95,20 @@ def test_founders_and_joiners(tmp_path: Path) -> None:
     configure(dynamic, DYNAMIC)
     assert "--join --cluster-id=" in format_kafka(load(str(dynamic.config)), "", joins=False)
     assert [joins(node) for node in cluster.controllers] == [False, True, False]
+
+
+def test_one_bootstrap_server_does_not_make_a_controller_the_only_one(tmp_path: Path) -> None:
+    node = Cluster(OURS, tmp_path, 3).node(1)
+    configure(node, {**DYNAMIC, "controller.quorum.bootstrap.servers": "a:1"})
+    config = load(str(node.config))
+    with pytest.raises(UsageError, match="--join --cluster-id ID"):
+        directories.survey(config).require_startable()
+    format_kafka(config, "", joins=False)
+    (node.folder / "data/orders-0").mkdir()
+    (node.folder / "metadata/__cluster_metadata-0/quorate").mkdir()
+    rejoin.kafka_controller(str(node.config))
+    assert joins(node)
+    directories.survey(config).require_startable()
 
 
 def test_formatted_directory_is_never_overwritten(tmp_path: Path) -> None:

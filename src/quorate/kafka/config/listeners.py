@@ -186,8 +186,7 @@ def voters(settings: StaticSettings, node_id: int, own: list[Listener]) -> dict[
             shown = settings.shown(BOOTSTRAP_SERVERS, text)
             raise settings.error(BOOTSTRAP_SERVERS, f"invalid address {shown}, expected HOST:PORT")
         servers.append((match["host"], int(match["port"])))
-    joins = settings.get("controller.quorum.auto.join.enable")
-    if joins and not own:
+    if settings.get("controller.quorum.auto.join.enable") and not own:
         raise settings.error("controller.quorum.auto.join.enable", "process.roles has no controller")
     if found:
         if bool(own) != (node_id in found):
@@ -196,6 +195,4 @@ def voters(settings: StaticSettings, node_id: int, own: list[Listener]) -> dict[
         return found
     if not servers:
         raise settings.error(VOTERS, f"is missing, expected a list of ID@HOST:PORT, or {BOOTSTRAP_SERVERS}")
-    if own and len(servers) == 1 and (not joins or servers[0] in (own[0].advertised, (own[0].host, own[0].port))):
-        return {node_id: servers[0]}
     return {-number: server for number, server in enumerate(servers, 1)}

@@ -144,10 +144,14 @@ class ServerConfig:
         return None if value == definitions.broker()[name].default else value
 
     @property
-    def has_static_quorum(self) -> bool:
-        """Whether the file lists the voters. In a dynamic quorum (KIP-853), it has only addresses to look for them."""
-        get = self.values.get
-        return bool(get("controller.quorum.voters") or not get("controller.quorum.bootstrap.servers"))
+    def is_dynamic_controller(self) -> bool:
+        """Whether this is a controller whose file has no voters, but only addresses to look for them (KIP-853)."""
+        return self.controller and self.node_id not in self.voters
+
+    @property
+    def is_only_voter(self) -> bool:
+        """Whether the file lists this node as the only voter. That of a dynamic quorum does not tell."""
+        return list(self.voters) == [self.node_id]
 
     def command(self, words: str) -> str:
         """Return a ``quorate`` command that acts on this node's files, for messages."""

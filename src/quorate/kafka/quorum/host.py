@@ -82,7 +82,7 @@ class ControllerHost(Host):
     @property
     def problem(self) -> str | None:
         problem = super().problem
-        if problem is None or self.group.leader or not self.has_log or self._config.has_static_quorum:
+        if problem is None or self.group.leader or not self.has_log or not self._config.is_dynamic_controller:
             return problem
         return (
             f"{problem}. If most voters are lost for good, stop all controllers, and run"
@@ -128,7 +128,7 @@ class ControllerHost(Host):
         addresses = {sid: address for sid, address in stored.items() if address not in self._original}
         # The link to a controller that is no longer listed would be closed, although it stays as an observer.
         connected = {sid_of(node): address_of(member) for node, member in self.connected().items()}
-        if self._config.has_static_quorum:
+        if not self._config.is_dynamic_controller:
             return addresses | connected | {sid_of(node): address for node, address in self._config.voters.items()}
         self._found |= connected
         found = {sid: address for sid, address in self._found.items() if sid in stored or not self.group.leader}
@@ -137,7 +137,7 @@ class ControllerHost(Host):
     def search(self) -> None:
         """Update the addresses to dial. In a dynamic quorum without a leader, ask a bootstrap server for the voters."""
         self._refresh_addresses()
-        if self._config.has_static_quorum or self.group.leader:
+        if self.group.leader or not self._config.is_dynamic_controller:
             return
         server = self.env.random.choice([*self._config.voters.values()])
         if server in self._searches:
@@ -167,7 +167,7 @@ def host_settings(
     config: "ServerConfig", cluster_id: str, folder: str, directory: bytes, initial: Mapping[int, Voter]
 ) -> HostSettings:
     """Return the settings for the log in ``folder``. ``initial`` are the voters in Apache Kafka's files, if any."""
-    listener, node, is_static = config.controller_listeners[0], config.node_id, config.has_static_quorum
+    listener, node, is_static = config.controller_listeners[0], config.node_id, not config.is_dynamic_controller
     if is_static:
         entries = {other: {PEER: join_host_port(*address)} for other, address in config.voters.items()}
         entries[node][LISTED] = ",".join(map(str, sorted(entries)))

@@ -14,7 +14,6 @@ from pathlib import Path
 from quorate.common.address import names_this_machine
 from quorate.common.disk import Operation, Sync
 from quorate.errors import ConfigError, UnavailableError, UsageError
-from quorate.kafka.config.listeners import VOTERS
 from quorate.kafka.config.server import ScramUser, ServerConfig
 from quorate.kafka.controller.quotas_and_credentials import scram_record
 from quorate.kafka.log.meta_properties import id_text
@@ -74,7 +73,7 @@ def format_as_image(config: ServerConfig, cluster_id: str, users: Sequence[Scram
 
 def as_image(config: ServerConfig, plan: FormatPlan) -> FormatPlan:
     """Make a controller of a dynamic quorum its founder if it is the only bootstrap server, and otherwise a joiner."""
-    if not is_dynamic(config):
+    if not config.is_dynamic_controller:
         return plan
     (host, port), *others = config.voters.values()
     own = config.controller_listeners[0]
@@ -84,11 +83,6 @@ def as_image(config: ServerConfig, plan: FormatPlan) -> FormatPlan:
     founds = founds and (host in hosts or names_this_machine(host))
     voters = {config.node_id: Voter(host, port, new_id())} if founds else {}
     return plan._replace(joins=not founds, voters=voters)
-
-
-def is_dynamic(config: ServerConfig) -> bool:
-    """Return whether this is a controller whose configuration does not list the voters (KIP-853)."""
-    return config.controller and not config.values.get(VOTERS)
 
 
 def standalone(config: ServerConfig) -> dict[int, Voter]:

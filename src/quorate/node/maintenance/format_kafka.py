@@ -44,16 +44,14 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
     if found.identities and not (joins and found.unformatted):
         advice = f". To format {', '.join(found.unformatted)}, use --join" if found.unformatted else ""
         raise UsageError(f"{next(iter(found.identities))} is already formatted, for cluster {found.cluster_id}{advice}")
-    is_dynamic = directories.is_dynamic(config)
-    is_alone = config.controller and not is_dynamic and len(config.voters) == 1
-    if joins and is_alone and config.metadata_dir in found.unformatted:
+    if joins and config.is_only_voter and config.metadata_dir in found.unformatted:
         raise UsageError(f"{config.file}: controller.quorum.voters has no other controller whose cluster it could join")
     cluster_id = cluster_id or found.cluster_id
     # The refusal of an unformatted node has this placeholder.
     if cluster_id == "ID" or (not cluster_id and (joins or not config.controller)):
         raise UsageError(f"--cluster-id: expected the cluster.id from the {PROPERTIES} of a controller")
     cluster_id = cluster_id or directories.new_cluster_id()
-    voters = directories.standalone(config) if is_dynamic and not joins else {}
+    voters = directories.standalone(config) if config.is_dynamic_controller and not joins else {}
     restrict_umask()
     switch_to_owner(config.metadata_dir)
     paths = directories.format_directories(config, FormatPlan(cluster_id, joins, voters))
@@ -61,5 +59,5 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
     if joins or not config.controller:
         return summary
     # A second founder of a dynamic quorum would begin a cluster of its own.
-    options = f"{'--join' if is_dynamic else '--new-cluster'} --cluster-id={shlex.quote(cluster_id)}"
+    options = f"{'--join' if voters else '--new-cluster'} --cluster-id={shlex.quote(cluster_id)}"
     return f"{summary}; format any other node with `quorate format kafka SERVER.PROPERTIES {options}`"

@@ -92,7 +92,7 @@ def kafka_controller(file: str | None) -> str:
         if config.broker and _has_followed(config):
             _rejoin_logs(config)
         summary = _set_aside(folder, (log, GUARD))
-        if list(config.voters) != [config.node_id] and not _awaits_import(folder, log):
+        if not config.is_only_voter and not _awaits_import(folder, log):
             make_joiner(config, execute)
         return summary
 

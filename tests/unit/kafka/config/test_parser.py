@@ -29,8 +29,7 @@ def error_message(text: str) -> str:
 @pytest.mark.parametrize(
     ("settings", "voters"),
     [
-        ("controller.quorum.bootstrap.servers=here:9093", {1: ("here", 9093)}),
-        ("controller.quorum.bootstrap.servers=there:9093", {-1: ("there", 9093)}),
+        ("controller.quorum.bootstrap.servers=here:9093", {-1: ("here", 9093)}),
         ("controller.quorum.bootstrap.servers=there:9093,here:9093", {-1: ("there", 9093), -2: ("here", 9093)}),
     ],
 )
@@ -77,7 +76,7 @@ def test_kafka_default_file_is_accepted() -> None:
         """
     )
     assert (config.node_id, config.broker, config.controller) == (1, True, True)
-    assert config.voters == {1: ("localhost", 9093)}
+    assert config.voters == {-1: ("localhost", 9093)}
     assert [(each.name, each.host, each.port, each.advertised) for each in config.listeners] == [
         ("PLAINTEXT", "", 9092, ("localhost", 9092))
     ]

@@ -56,7 +56,7 @@ def test_no_variables_give_one_node_on_port_9092() -> None:
     config = read({})
     assert [(each.host, each.port, each.advertised) for each in config.listeners] == [("", 9092, ("localhost", 9092))]
     assert [(each.host, each.port) for each in config.controller_listeners] == [("127.0.0.1", 9093)]
-    assert config.voters == {1: ("127.0.0.1", 9093)}
+    assert config.voters == {-1: ("127.0.0.1", 9093)}
     assert config.warnings == []
 
 

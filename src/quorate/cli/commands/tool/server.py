@@ -65,7 +65,7 @@ def _format(arguments: argparse.Namespace) -> None:
     is_image = _is_replaced(arguments.config)
     config = format_kafka.load(None if is_image else arguments.config)
     voters = _initial_voters(config, arguments)
-    is_unspecified = directories.is_dynamic(config) and not voters and not arguments.no_initial_controllers
+    is_unspecified = config.is_dynamic_controller and not voters and not arguments.no_initial_controllers
     if is_unspecified and not is_image:
         raise UsageError(
             f"Because {VOTERS} is not set on this controller, you must specify one of the following: --standalone,"
@@ -85,7 +85,7 @@ def _format(arguments: argparse.Namespace) -> None:
     for path in found.failures:
         write(f"I/O error trying to read log directory {path}. Ignoring...")
     # As in Kafka, --no-initial-controllers has no effect on a static quorum.
-    plan = FormatPlan(cluster_id, directories.is_dynamic(config) and config.node_id not in voters, voters, users)
+    plan = FormatPlan(cluster_id, config.is_dynamic_controller and config.node_id not in voters, voters, users)
     restrict_umask()
     paths = directories.format_directories(config, directories.as_image(config, plan) if is_unspecified else plan)
     for path in paths:
