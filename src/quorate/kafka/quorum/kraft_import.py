@@ -10,6 +10,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.disk import Disk
+from quorate.consensus.paxos.host import JOINING
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.metadata.checkpoint import Voter
@@ -106,7 +107,8 @@ def conflict(own: KraftMetadata | None, image: MetadataImage, config: "ServerCon
         f"{config.metadata_dir}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and"
         f" offset {own.end - 1}, but Quorate's {origin}, and reaches offset {image.offset}. Stop all nodes. To"
         f" keep Apache Kafka's, run `{config.command('rejoin kafka-controller')}`, and rejoin every other"
-        " controller and every broker too. To keep Quorate's, move Apache Kafka's files away"
+        f" controller and every broker too. On a controller without Apache Kafka's files, then remove {JOINING} from"
+        f" {FOLDER}/quorate. To keep Quorate's, move Apache Kafka's files away"
     )
 
 

@@ -1,5 +1,7 @@
 """Tests for the states of the import of Apache Kafka's metadata, in virtual time."""
 
+import re
+
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import create
@@ -139,7 +141,7 @@ def test_late_controller_with_the_only_copy_stops() -> None:
     nodes.run(1, 2, seconds=PAST_THE_GRACE)
     for _ in range(2):
         nodes.run(3)
-        assert "two histories" in nodes.stopped.pop(3)
+        assert re.search("two histories.*then remove quorate.joining", nodes.stopped.pop(3))
         nodes.kill(3)
 
 
