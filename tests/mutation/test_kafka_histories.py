@@ -32,9 +32,9 @@ BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
         "original",
     ),
     "any-file-changes-the-voters": (
-        Patch(voter_changes, "agreed_list", lambda voters, lists: max(lists.values(), key=len)),
-        voters.test_shrinking_to_one_needs_the_others_or_force,
-        "not met",
+        Patch(voter_changes, "agreed_list", lambda voters, lists: min(lists.values(), key=len)),
+        voters.test_old_file_of_one_node_does_not_drop_the_other_voters,
+        r"\(1,\) == \(1, 2, 3\)",
     ),
     "controllers-compare-nothing": (
         Patch(TermHistory, "fork", lambda self, other: 0),

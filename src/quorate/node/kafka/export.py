@@ -130,7 +130,7 @@ def _agree(
     own = Offer(epoch, image.offset + 1, config.node_id, kraft_epoch, checksum(cluster_id, data))
     disk.make_folder(folder)
     _write(disk, loop, f"{folder}/{own.name}", data)
-    chosen, epoch = choose(disk.list(folder), _voters(config), image.kraft_epoch, f"{config.metadata_dir}/{folder}")
+    chosen, epoch = choose(disk.list(folder), config.voters, image.kraft_epoch, f"{config.metadata_dir}/{folder}")
     path = f"{folder}/{chosen.name}"
     data = disk.read(path)
     if checksum(cluster_id, data) != chosen.checksum:
@@ -139,11 +139,6 @@ def _agree(
             f"{cluster_id}"
         )
     return restore(data, cluster_id), epoch
-
-
-def _voters(config: ServerConfig) -> set[int]:
-    """Return the controllers that take part in the export. Without a list, this one must be the whole quorum."""
-    return {config.node_id} if config.is_dynamic_controller else set(config.voters)
 
 
 def _write(disk: FileDisk, loop: asyncio.AbstractEventLoop, path: str, data: bytes) -> None:
@@ -171,7 +166,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
         raise _nothing_to_export(config.metadata_dir)
     sids = [member.sid for member in members]
     nodes = [node_of(sid) for sid in sids]
-    if 2 * len(_voters(config).intersection(nodes)) <= len(nodes):
+    if 2 * len(config.voters.keys() & nodes) <= len(nodes):
         # A minority may lack committed entries.
         raise UsageError(
             f"controller.quorum.voters must name a majority of the controllers {', '.join(map(str, nodes))}"
