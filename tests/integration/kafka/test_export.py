@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from tests.integration.kafka.cluster_helpers import configure
 from tests.integration.kafka.raw_requests import Topic
 from tests.support.kafka import OURS, TIMEOUT_S, Cluster, Node
 from tests.support.processes import wait_until
@@ -69,6 +70,12 @@ def test_export_may_be_killed_at_each_step(tmp_path: Path, monkeypatch: pytest.M
         [node] = cluster.nodes
         fill(node, "first")
         node.stop()
+        # The snapshot has no voters, so a dynamic quorum could not start on it.
+        static = node.config.read_text()
+        configure(node, {"controller.quorum.voters": None, "controller.quorum.bootstrap.servers": "a:1"})
+        with pytest.raises(UsageError, match="must name a majority of the controllers 1"):
+            export(node)
+        node.config.write_text(static)
         first = export(node)
         with pytest.raises(UsageError, match="Apache Kafka can start"):
             export(node)
