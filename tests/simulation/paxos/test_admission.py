@@ -10,6 +10,7 @@ from lab.simulation.paxos import world as worlds
 from lab.simulation.paxos.world import AcceptorPromises, Image, World
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
+from quorate.consensus.paxos.admission import REVOKED
 from quorate.consensus.paxos.host import JOINING, Host, HostSettings
 from quorate.consensus.paxos.members import DIRECTORY, PEER, PaxosMember
 from quorate.kv.protocol import commands
@@ -151,6 +152,27 @@ def test_joiners_begin_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     assert str(group[2].problem).endswith("Restore a backup")
 
 
+def test_quorum_of_founders_begins_beside_a_joiner(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch)
+    group.replace(3)
+    group.start(3, 2, 1)
+    group.ready(1, 2, 3)
+
+
+def test_members_restart_while_a_joiner_replaces_a_founder_that_never_ran(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch)
+    group.start(1, 2)
+    group.ready(1, 2)
+    group.replace(3)
+    group.start(3)
+    group.until(lambda: group[group.world.leader()].group.peer.members[2].journal == REVOKED)
+    group.kill(3)
+    group.write(b"kept")
+    group.kill(1, 2)
+    group.start(1, 2, 3)
+    group.ready(1, 2, 3)
+
+
 def test_founders_that_have_met_a_log_begin_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(monkeypatch).founded()
     group.kill(2, 3)
@@ -212,6 +234,20 @@ def test_old_disk_has_no_vote_even_beside_a_member_that_missed_the_admission(mon
     group.start(leader)
     group.ready(1, 2, 3)
     assert group.has(sid, b"late")
+
+
+def test_candidate_without_a_vote_is_not_reported_as_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch, recover="Restore a backup").founded()
+    group.kill(3)
+    old = group.replace(3)
+    group.start(3)
+    group.ready(1, 2, 3)
+    group.kill(1, 2, 3)
+    group.mount(3, old)
+    group.start(2, 3)
+    group.until(lambda: group[2].group.leader == 3)
+    assert str(group[2].problem).startswith("there is no quorum, and it is waiting for member 1")
+    assert str(group[2].problem).endswith("Restore a backup")
 
 
 def test_leader_without_a_quorum_of_the_others_revokes_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:

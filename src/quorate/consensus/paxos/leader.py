@@ -466,7 +466,7 @@ class PaxosLeader:
             if not follower.votes and not self._may_admit(follower):
                 continue
             if record.journal != admission.REVOKED and not admission.may_vote(record, announced):
-                new = PaxosMember(record.sid, record.addresses, admission.REVOKED, record.rules)
+                new = PaxosMember(record.sid, record.addresses, admission.REVOKED, new.rules)
             self.propose(PaxosEntry(Kind.MEMBERS, pack([new if one is record else one for one in log.members])))
             return
 

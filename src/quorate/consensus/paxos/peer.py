@@ -452,7 +452,8 @@ class PaxosPeer:
         if not first and (all(recorded) or sum(recorded) >= max(self.settings.quorums(len(self.members)))):
             return ()
         everyone = first and self._now - self._started_at < self.settings.election_timeout
-        others = [sid for sid in self.acceptor.log.sids if sid != self.settings.sid]
+        joiners = [] if self.acceptor.log.last else self.without_vote()  # They take no part in founding a cluster.
+        others = [sid for sid in self.acceptor.log.sids if sid != self.settings.sid and sid not in joiners]
         return tuple([sid for sid in others if everyone or sid in self._reachable])
 
     def _prepare(self, ballot: int, released: int = 0, awaited: tuple[int, ...] = ()) -> None:
@@ -556,7 +557,10 @@ class PaxosPeer:
             acceptor.accept_sync(sender, message)
             self._note_leader_message(sender, message.ballot)
         elif isinstance(message, Prepare):
-            if not self._begins_another_history(message) and acceptor.prepare(now, sender, message):
+            if self._begins_another_history(message):
+                # The proposer repeats its Prepare, which is acceptable once it has a log.
+                self.outbox.send(sender, Nack(message.ballot, acceptor.promised))
+            elif acceptor.prepare(now, sender, message):
                 self._follow(message.ballot)
         elif isinstance(message, Promise):
             if self.leader is not None:

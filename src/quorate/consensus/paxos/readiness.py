@@ -15,7 +15,7 @@ def problem(group: Group, name_of: Callable[[int], str], add: str, recover: str)
     if group.leading and peer.leader is not None and peer.leader.can_choose:
         return None
     leader = proposer_of(peer.following)
-    if not peer.reaches(leader):
+    if not peer.reaches(leader) or _follows_outdated_candidate(group):
         return _without_quorum(group, name_of, recover)
     if not 0 < acceptor.catch_up_to <= group.applied or term_at(log.terms, group.applied).epoch != peer.following:
         doing = "fetching a snapshot from" if group.downloading else "catching up with"
@@ -26,6 +26,15 @@ def problem(group: Group, name_of: Callable[[int], str], add: str, recover: str)
     if not chosen or not admission.is_recorded(chosen[0], peer.announced):
         return "it has no vote until the leader admits it, which needs a quorum of the others. Start all members"
     return None
+
+
+def _follows_outdated_candidate(group: Group) -> bool:
+    """Return whether this member has promised its vote to one that was removed or replaced, and so cannot win."""
+    peer = group.peer
+    candidate, log = proposer_of(peer.following), peer.acceptor.log
+    if not log.last or peer.acceptor.accepted == peer.following or group.downloading:
+        return False
+    return candidate not in log.sids or candidate in peer.without_vote()
 
 
 def _without_quorum(group: Group, name_of: Callable[[int], str], recover: str) -> str:
@@ -41,6 +50,6 @@ def _without_quorum(group: Group, name_of: Callable[[int], str], recover: str) -
         sentences.append(f"A member that has lost its log has no vote: {', '.join(map(name_of, lost))}")
         sentences.append("If a volume is not mounted, mount it")
     sentences.append("Start the missing members, and check the network" if missing else "Check the members' logs")
-    if recover and lost:
+    if recover and (lost or (peer.following and _follows_outdated_candidate(group))):
         sentences.append(recover)
     return ". ".join(sentences)
