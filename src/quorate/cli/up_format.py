@@ -1,7 +1,7 @@
 """Formats the members of ``quorate up`` (decision 51).
 
-The members of a service that the data folder has never run are founders. After that, a member whose directory was
-deleted is a joiner.
+All members of a service are in one data folder. If none of them has data, they are founders. Otherwise a member whose
+directory was deleted is a joiner.
 """
 
 import os
@@ -11,13 +11,6 @@ from contextlib import suppress
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services import HOST, SERVICES
 from quorate.errors import QuorateError
-
-
-def found(folder: DataFolder, service: str) -> None:
-    """Format all members of a new service. An interrupted call can be repeated. Raises QuorateError."""
-    if service in _FOUND:
-        for file in _files(folder, service):
-            _FOUND[service](file)
 
 
 def prepare(folder: DataFolder, service: str, number: int) -> None:
@@ -33,20 +26,17 @@ def _files(folder: DataFolder, service: str) -> list[str]:
     return [os.path.join(folder.member(service, number), SERVICES[service].file) for number in numbers]
 
 
-def _found_kv(file: str) -> None:
-    from quorate.node.store import config, directory
-
-    if directory.read(member := config.load(file)) is None:
-        directory.create(member, joins=False)
-
-
 def _prepare_kv(file: str, files: Sequence[str]) -> None:
     from quorate.node.store import config, directory
 
     if directory.read(member := config.load(file)) is not None:
         directory.move(member)  # The ports and the advertised host can change with each start.
-    elif any(other and other.logged for other in map(directory.read, map(config.load, files))):
-        directory.create(member, joins=True)
+        return
+    members = [*map(config.load, files)]
+    joins = any(map(directory.has_data, members))
+    for each in [member] if joins else members:
+        if directory.read(each) is None:
+            directory.create(each, joins=joins)
 
 
 def _prepare_kafka(file: str, files: Sequence[str]) -> None:
@@ -70,5 +60,4 @@ def _prepare_kafka(file: str, files: Sequence[str]) -> None:
         directories.format_directories(configs[each], FormatPlan(cluster_id, joins))
 
 
-_FOUND: dict[str, Callable[[str], None]] = {"kv": _found_kv}
 _PREPARE: dict[str, Callable[[str, Sequence[str]], None]] = {"kv": _prepare_kv, "kafka": _prepare_kafka}

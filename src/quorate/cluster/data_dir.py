@@ -176,14 +176,14 @@ class DataFolder:
             number, folder, self.ports[service], self.ports, self._moved(), key, tuple(started), self.options
         )
 
-    def mark(self, started: Iterable[str], unformatted: Iterable[str] = ()) -> None:
-        """Write the marker file. The ``started`` services count as used, unless ``unformatted``. Raises UsageError."""
+    def mark(self, started: Iterable[str]) -> None:
+        """Write the marker file, listing the ``started`` services. Raises UsageError."""
         started = list(started)
         marker = {
             "layout": LAYOUT,
             "written_by": f"quorate {__version__}",
             "started": started,
-            "used": sorted({*self._used, *started}.difference(unformatted)),
+            "used": sorted({*self._used, *started}),
             "ports": self.ports,
         }
         try:
@@ -191,11 +191,10 @@ class DataFolder:
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 
-    def write(self, started: Iterable[str] = tuple(SERVICES), found: Callable[[str], None] | None = None) -> None:
-        """Write the marker and every member's configuration, and call ``found`` for each service that has never run."""
+    def write(self, started: Iterable[str] = tuple(SERVICES)) -> None:
+        """Write the marker and every member's configuration."""
         started = tuple(started)
-        new = [name for name in started if found is not None and name not in self._used]
-        self.mark(started, new)
+        self.mark(started)
         try:
             key = os.path.join(os.path.abspath(self.path), KEY)
             if not os.path.exists(key):
@@ -214,10 +213,6 @@ class DataFolder:
             self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
-        if found is not None and new:
-            for name in new:
-                found(name)
-            self.mark(started)
 
     def _moved(self) -> dict[int, int]:
         """Return the ports that have changed since the last start, mapping old to new."""

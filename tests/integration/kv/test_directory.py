@@ -93,11 +93,11 @@ def test_incomplete_directory_is_neither_served_nor_formatted(config: KvConfig, 
         directory.create(config, joins=False)
 
 
-def test_up_founds_a_store_only_once(tmp_path: Path) -> None:
+def test_up_founds_a_store_only_if_no_member_has_data(tmp_path: Path) -> None:
     def start() -> list[list[str]]:
         folder = DataFolder(str(tmp_path))
         folder.choose_ports(3, None)
-        folder.write(["kv"], lambda service: up_format.found(folder, service))
+        folder.write(["kv"])
         for number in (1, 2, 3):
             up_format.prepare(folder, "kv", number)
         os.close(folder.lock)
@@ -111,4 +111,4 @@ def test_up_founds_a_store_only_once(tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "kv/1")
     assert start() == [joiner, founder, founder]
     shutil.rmtree(tmp_path / "kv")
-    assert start() == [[]] * 3, "the members refuse to start, and say why"
+    assert start() == [founder] * 3

@@ -140,7 +140,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     if "consul" in service_names:
         # The agents inherit this, and otherwise refuse requests for the advertised name.
         os.environ[_HTTP_HOSTS] = f"{os.environ.get(_HTTP_HOSTS, '')} {options.host}"
-    folder.write(service_names, partial(up_format.found, folder))
+    folder.write(service_names)
     sys.stderr.write(record_protections(folder.path, options, service_names))
     children = _children(folder, service_names, arguments.log_level)
     description = discovery.describe(folder, service_names)

@@ -213,7 +213,7 @@ def check_owner(config: KvConfig) -> Identity:
                 f" right volume. {give_up}. To change it for the whole cluster, {restore_advice(config)}",
                 config.file,
             )
-    # Without this, a member whose files were deleted would vote with its old directory id.
+    # Without this, founders whose files were deleted would begin a second cluster.
     if identity.logged and not has_data(config):
         raise CorruptionError(folder, 0, f"the log is missing. To fetch it again, run {command(config, 'rejoin kv')}")
     return identity
