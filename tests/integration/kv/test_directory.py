@@ -9,12 +9,14 @@ import pytest
 
 from quorate.cli import up_format
 from quorate.cluster.data_dir import DataFolder
+from quorate.consensus.paxos.handshake import no_key
 from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import CorruptionError, UsageError
 from quorate.node.store import config as nodeconfig
 from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
+from quorate.node.store.process import host_settings
 
 
 def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:
@@ -24,8 +26,9 @@ def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:
 def log(config: KvConfig, *lists: tuple[PaxosMember, ...]) -> directory.Identity:
     """Leave the directory as a member does whose log has had these lists."""
     identity = directory.check(config)
+    settings = host_settings(config._replace(moved=identity.moved), no_key)
     for each in lists:
-        identity = identity.having_logged(each)
+        identity = identity.having_logged(each, settings.resolve)
     Path(config.data_dir, "journal").mkdir(exist_ok=True)
     Path(config.data_dir, directory.FILE).write_bytes(identity.pack())
     return identity

@@ -11,6 +11,7 @@ from tests.support import soaking
 from tests.support.random_operator.clusters import CLUSTERS
 from tests.support.random_operator.machine import choose, explore
 from tests.support.random_operator.model import Operator
+from tests.support.random_operator.store import Store
 from tests.support.random_operator.virtual import VirtualSystem
 
 SEQUENCES = [
@@ -36,6 +37,21 @@ def replay(cluster: str, sequence: str, root: Path) -> None:
 
 def test_status_is_red_until_a_replaced_disk_has_the_data(tmp_path: Path) -> None:
     replay("store", "wipe 1; repair", tmp_path)
+
+
+def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> None:
+    store = Store(tmp_path, VirtualSystem())
+    with Operator(store) as operator:
+        outdated, old = store.file(1).read_text(), store.address(1, "http")
+        operator.replay("readdress 2")
+        store.execute("quorate", "member", "move", store.file(2))
+        operator.replay("start 2; write; stop 1")
+        store.file(1).write_text(outdated.replace(old, store.address(1, "other")))
+        store.execute("quorate", "member", "move", store.file(1))
+        operator.replay("start 1")
+        assert store.wait(lambda: "differs from the cluster in member 2," in store.output(1))
+        listed = store.system.run(["quorate", "member", "list", "--file", str(store.file(1))])
+        assert store.address(2) in listed.stdout
 
 
 @pytest.mark.slow

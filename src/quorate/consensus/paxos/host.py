@@ -142,6 +142,11 @@ class HostSettings:
         overrides = {name: address for name, address in listed.addresses.items() if name != DIRECTORY}
         return PaxosMember(member.sid, member.addresses | overrides, member.journal, member.rules)
 
+    def follow(self, member: PaxosMember) -> None:
+        """Let the addresses that a member announces replace its listed ones, which may be outdated."""
+        if member.sid in self._overrides:
+            self._overrides[member.sid] = member
+
     def announcement(self, journal: int) -> PaxosMember:
         """Return what this member says about itself, if its journal has the id ``journal``."""
         addresses = next((member.addresses for member in self.members if member.sid == self.sid), {})
@@ -551,6 +556,7 @@ class Host(Driver):
         member = members.unpack_announcement(body, sid)
         if member.rules != self.settings.rules:
             raise RemoteProtocolError(f"{self.name_of(sid)} has {member.rules}, expected {self.settings.rules}")
+        self.settings.follow(member)
         self.group.peer.announce(member)
         self.schedule()
 

@@ -8,7 +8,7 @@ import json
 import os
 import secrets
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,7 +17,7 @@ from zlib import crc32
 from quorate.consensus import superblock
 from quorate.consensus.paxos import journal, snapshots
 from quorate.consensus.paxos.host import JOINING
-from quorate.consensus.paxos.members import PaxosMember
+from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.errors import ConfigError, CorruptionError, UsageError
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.node.store.config import KvConfig
@@ -45,16 +45,16 @@ class Identity(NamedTuple):
     logged: list[MemberList]
     """The member lists that the log has had, the latest last. They tell an outdated file from an edited one."""
     moved: bool = False
-    """True from ``quorate member move`` until the log has the listed addresses, which have priority meanwhile."""
+    """True from ``quorate member move`` until the log has all new addresses. The listed ones have priority meanwhile."""
 
     def pack(self) -> bytes:
         text = json.dumps(self._asdict()).encode()
         return b"%b\n%08x\n" % (text, crc32(text))
 
-    def having_logged(self, members: Iterable[PaxosMember]) -> "Identity":
-        """Return the identity after the log has taken these members."""
+    def having_logged(self, members: Members, resolve: Callable[[PaxosMember], PaxosMember]) -> "Identity":
+        """Return the identity after the log has taken these members. ``resolve`` is that of ``HostSettings``."""
         latest = member_list(members)
-        arrived = all(latest.get(sid, addresses) == addresses for sid, addresses in self.listed.items())
+        arrived = member_list(map(resolve, members)) == latest
         logged = [*(earlier for earlier in self.logged if earlier != latest), latest]
         return self._replace(logged=logged, moved=self.moved and not arrived)
 

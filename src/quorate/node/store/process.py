@@ -193,7 +193,7 @@ class KvProcess:
         entries = host.group.peer.acceptor.log
         if not entries.decided or not (chosen := entries.members_of(entries.decided)):
             return
-        identity = self._identity.having_logged(chosen)
+        identity = self._identity.having_logged(chosen, host.settings.resolve)
         if identity != self._identity:
             self._identity, new = identity, directory.FILE + atomic_write.NEW
             host.settings.recover = self._recovery_advice()
