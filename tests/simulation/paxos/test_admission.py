@@ -10,9 +10,10 @@ from lab.simulation.paxos import world as worlds
 from lab.simulation.paxos.world import AcceptorPromises, Image, World
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
+from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.admission import REVOKED
 from quorate.consensus.paxos.host import JOINING, Host, HostSettings
-from quorate.consensus.paxos.members import DIRECTORY, PEER, PaxosMember
+from quorate.consensus.paxos.members import DIRECTORY, PEER, PaxosMember, pack
 from quorate.kv.protocol import commands
 
 TIMEOUT = 100 * MILLISECOND
@@ -308,3 +309,16 @@ def test_joiner_finds_the_leader_through_any_member(monkeypatch: pytest.MonkeyPa
     group.listed[4] = (group.world.leader() % 3 + 1,)
     group.start(4)
     group.until(lambda: group.has(4, b"kept"))
+
+
+def test_change_of_the_members_is_reported_if_addresses_arrive_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch).founded()
+    leader = group.world.leader()
+    follower, removed = group[leader % 3 + 1], (leader + 1) % 3 + 1
+    log, received = follower.group.peer.acceptor.log, follower.received
+    addresses = b"".join(wire.pack_item(wire.ADDRESSES, [bytes(8), pack([])]))
+    reported: list[int] = []
+    monkeypatch.setattr(follower, "received", lambda sid, frame: received(sid, frame + addresses))
+    monkeypatch.setattr(follower, "_role_changed", lambda: reported.append(len(log.members_of(log.decided))))
+    group.world.enter(leader, group[leader].remove_member, removed, TIMEOUT, lambda error: None)
+    group.until(lambda: 2 in reported)

@@ -224,7 +224,7 @@ class Host(Driver):
         """The last problem, and the time at which it is to be logged."""
         self._changes = ChangeRouter(self.send_item)
         self._membership: tuple[int, bool] | None = None
-        """The membership when the addresses were last refreshed."""
+        """The membership that was last reported."""
         self.journal = Journal(
             journal_disk, segment=settings.segment, preallocate=settings.preallocate, folder=settings.folder
         )
@@ -322,6 +322,7 @@ class Host(Driver):
             self._superblock.store(self.journal.durable_end(), self._cleaned)  # It also names the directory's owner.
         self.journal.remove_old(self._cleaned)
         self.links.begin()
+        self._membership = self.group.membership()
         self._refresh_addresses()
         self.schedule()
 
@@ -377,6 +378,7 @@ class Host(Driver):
         self._send(found)
         group.handle(found.events)
         if group.membership() != self._membership:
+            self._membership = group.membership()
             self._refresh_addresses()
             for sid in list(self._connected):
                 self._send_addresses(sid)
@@ -590,7 +592,6 @@ class Host(Driver):
         return addresses
 
     def _refresh_addresses(self) -> None:
-        self._membership = self.group.membership()
         addresses = self.dialled()
         if addresses != self._addresses:
             self._addresses = addresses
