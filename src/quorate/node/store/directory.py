@@ -45,7 +45,7 @@ class Identity(NamedTuple):
     logged: list[MemberList]
     """The member lists that the log has had, the latest last. They tell an outdated file from an edited one."""
     moved: bool = False
-    """True from ``quorate member move`` until the log has all new addresses. The listed ones have priority meanwhile."""
+    """True from ``quorate member move`` until the log has all new addresses. The listed ones come first meanwhile."""
 
     def pack(self) -> bytes:
         text = json.dumps(self._asdict()).encode()
