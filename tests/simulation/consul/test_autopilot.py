@@ -203,6 +203,21 @@ def test_a_cold_copy_of_the_servers_stops_beside_the_original(caplog: pytest.Log
     cluster.assert_nothing_is_lost(copies)
 
 
+def test_a_copy_stops_when_it_finds_its_original_late() -> None:
+    cluster = VirtualCluster(1, 3, 1)
+    original, copy = followers(cluster)[0], cluster.servers[3]
+    original.crash()
+    copy.folders, copy.may_exit = deepcopy(original.folders), True
+    copy.start()
+    assert cluster.run(10, lambda: copy.healthy)
+    copy.crash()
+    original.start()
+    copy.start()
+    assert cluster.run(5, lambda: copy.part is None), "two servers have one vote"
+    cluster.await_voters(cluster.servers[:3])
+    cluster.assert_nothing_is_lost(cluster.servers[:3])
+
+
 def test_a_removed_server_does_not_remove_others_for_a_token_that_was_deleted_since() -> None:
     cluster = VirtualCluster(1, 3, 0)
     leader, (removed, other) = cluster.leader(), followers(cluster)

@@ -171,11 +171,10 @@ class ServerMembership:
         return self._with_voters(newest.voters, newest.log_index)._replace(served=served)
 
     def _may_be_copy(self, others: list[Status]) -> bool:
-        """Return whether this server may still run at its former address. Stop if it does."""
-        if not (address := self.former_address):
-            return False
-        if not any(other.contact.id == self.state.id for other in others):
-            return not self.discovery.tried
+        """Return whether this server must first look for itself at its former address. Stop if it ever runs there."""
+        address = self.former_address or self.state.moved_from
+        if not any(other.contact.id == self.state.id and other.contact.address == address for other in others):
+            return bool(self.former_address) and not self.discovery.tried
         self._failed(
             f"this data_dir is a copy, and its original runs at {address}; stop that one if the server has moved. For"
             f" another server, run `{self._set_aside}`. To copy a cluster, use `consul snapshot save` and `restore`"
@@ -199,7 +198,7 @@ class ServerMembership:
         contacts = tuple([known[voter.id] for voter in voters if voter.id in known])
         after = before._replace(voters=voters, log_index=index, contacts=contacts)
         removed = before.voter(before.id) is not None and after.voter(before.id) is None
-        return after._replace(removed=before.removed or removed)
+        return after._replace(removed=before.removed or removed, moved_from=self.former_address or before.moved_from)
 
     def _draw_store_id(self, cluster: State) -> int:
         taken = [cluster.store_id, *[voter.store_id for voter in cluster.voters]]

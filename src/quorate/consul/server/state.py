@@ -81,6 +81,8 @@ class State(NamedTuple):
     """True once this server has served as a voter. From then on, its log must not be empty."""
     removed: bool = False
     """True from this server's removal until it asks to be added again."""
+    moved_from: str = ""
+    """This server's previous address, if it has had another one."""
     ancestors: tuple[str, ...] = ()
     """The IDs of the clusters from which ``cluster`` was recovered, oldest first."""
 
