@@ -409,7 +409,9 @@ def test_voters_are_reset_only_without_a_leader(caplog: pytest.LogCaptureFixture
     group.stop(second)
     group.stop(third)
     group.go(400)
+    agreed = bench.agreement.value.decode()
     bench.monitor.agreements.reset_voters(bench.master)
+    assert f"leaving group {GROUP:016x} of m, whose last agreed state was {agreed}" in caplog.messages
     assert (group.leader(), group.voters(leader), bench.master.sentinels) == (leader, [leader], {})
     assert (bench.agreement.group != f"{GROUP:016x}", bench.view.master) == (True, None)
     assert "RESET-VOTERS discards" in caplog.text
