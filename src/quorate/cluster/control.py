@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.cluster.child import Child
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
 from quorate.errors import UsageError
+from quorate.runtime.process.sd_notify import ELECTING
 
 if TYPE_CHECKING:
     from quorate.cluster.faults.rule_book import RuleBook
@@ -217,7 +218,7 @@ class ControlServer:
             return (lambda: True), ""
         if what == "serve":
             names = [self._member(name).name for name in request.get("members") or self._children]
-            return (lambda: all(self._children[name].serves for name in names)), f"{', '.join(names)} serving"
+            return (lambda: all(map(self._has_settled, names))), f"{', '.join(names)} serving"
         if what == "heal":
             self.record("", what, fault=True)
             self._cuts.clear()
@@ -316,6 +317,17 @@ class ControlServer:
             "can_cut": self._network and child.ours,
             "cut": sum(child.name in pair for pair in self._cuts) == len(self._children) - 1 > 0,
         }
+
+    def _has_settled(self, name: str) -> bool:
+        """Return whether the member is serving, or the injected faults keep it from that."""
+        child, service = self._children[name], name.partition("/")[0] + "/"
+        members = [other for other in self._children.values() if other.name.startswith(service)]
+        reached = sum(
+            not other.off and not self._is_paused(other) and frozenset((name, other.name)) not in self._cuts
+            for other in members
+        )
+        lacks_quorum = child.ours and child.role == ELECTING and 2 * reached <= len(members)
+        return child.serves or lacks_quorum or self._is_paused(child)
 
     def _lost(self, name: str) -> int:
         """Return how many members of its own service the member is cut off from."""

@@ -99,7 +99,7 @@ class Member:
         self._control.request("stop", member=self.name)
 
     def start(self) -> None:
-        """Start the member again, and return once it is serving."""
+        """Start the member again, and return once it is serving, or has started and cannot reach a quorum."""
         self._control.request("start", member=self.name)
         self._control.request("serve", members=[self.name])
 
@@ -108,7 +108,7 @@ class Member:
         self._control.request("pause", member=self.name)
 
     def resume(self) -> None:
-        """Undo ``pause``, and return once the member is serving.
+        """Undo ``pause``, and return once the member is serving, unless it cannot reach a quorum.
 
         After a long pause, it may then find that the others have dropped it, and rejoin them.
         """
@@ -226,7 +226,10 @@ class Service:
             member.delay(ms)
 
     def heal(self) -> None:
-        """End the cuts, delays and rules of all services. Return once this service's running members are serving."""
+        """End the cuts, delays and rules of all services.
+
+        Return once this service's running members are serving, unless they are too few for a quorum.
+        """
         self._control.request("heal")
         running = [member.name for member in self.members if member.pid]
         self._control.request("serve", members=running)

@@ -32,6 +32,7 @@ from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
 TIMEOUT_S = 60.0
+WITH_QUORUM = ("kv", "registry", "zookeeper")
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +120,23 @@ def test_paused_member_resumes(cluster: Cluster) -> None:
     member.resume()
     # If the leader has dropped the member in the meantime, it rejoins.
     wait_until(lambda: member.role == "follower", TIMEOUT_S, "the member follows")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["kafka", *[pytest.param(name, marks=pytest.mark.soak) for name in WITH_QUORUM]])
+def test_no_call_waits_for_a_quorum_that_the_test_has_taken_away(cluster: Cluster, name: str) -> None:
+    service = getattr(cluster, name)
+    first, second, third = service
+    second.pause()
+    third.kill()
+    wait_until(lambda: first.role == "electing", TIMEOUT_S, "the member has no quorum")
+    service.heal()
+    first.pause()
+    first.resume()
+    first.kill()
+    first.start()
+    assert first.role == "electing"
+    cluster.heal()
 
 
 def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:

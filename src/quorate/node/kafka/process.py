@@ -67,7 +67,7 @@ class KafkaProcess:
     ) -> None:
         self._env = env
         self._on_ready = ready
-        self._role = ELECTING
+        self._role = ""
         self._config = config
         self._disks: list[FileDisk] = []
         self._unusable: dict[str, str] = {}
@@ -110,6 +110,7 @@ class KafkaProcess:
                 self._serve_metrics(*config.metrics)
             self._wait_for_space(full)
             self.node.start()
+            self._report_role()
             exposure.warn(open_ports(config))
             env.advanced.append(self._age)
         except BaseException:

@@ -178,6 +178,7 @@ class KvProcess:
             self.stop(lambda: None)
             raise
         exposure.warn(open_ports(config))
+        env.report_role(ELECTING)
 
     def _recovery_advice(self) -> str:
         if not self._identity.logged:

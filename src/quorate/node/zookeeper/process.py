@@ -101,13 +101,17 @@ class MemberProcess:
         store = Store(log_disk, data_disk, env, settings, HistorySuperblock(file, config.voter))
         initial = _initial(config.file)
         report = MemberStatus(config, initial, _properties(initial, config.file), usage, host_environment)
+
+        def report_role() -> None:
+            env.report_role(report.role.value if self.member.role.serving else ELECTING)
+
         self.member = ZooKeeperMember(
             env,
             config,
             store,
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._fail,
-            lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
+            report_role,
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
             HistoryGuard(env, TermFile(env, data_disk, settings.data_folder), config.my_id, config.file),
@@ -142,6 +146,7 @@ class MemberProcess:
         except BaseException:
             self.stop(lambda: None)
             raise
+        report_role()
 
     def _advanced(self, duration: int) -> None:
         # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
