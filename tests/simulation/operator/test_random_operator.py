@@ -3,6 +3,7 @@
 To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """
 
+import time
 from pathlib import Path
 from random import Random
 
@@ -55,6 +56,14 @@ def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
+def test_zookeeper_reports_the_writes_that_a_late_mount_hides(tmp_path: Path) -> None:
+    with Operator(CLUSTERS["zookeeper-standalone"](tmp_path, VirtualSystem())) as operator:
+        operator.replay("stop 1; unmount 1 log; start 1; write")
+        time.sleep(1)  # The superblock follows the log with a delay, in virtual time.
+        operator.replay("repair")
+        assert operator.repairs[-1].remedies == ["recover"]
+
+
 @pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
 def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path: Path) -> None:
     replay(cluster, sequence, tmp_path)

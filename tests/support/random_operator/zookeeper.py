@@ -21,6 +21,7 @@ class ZooKeeper(Servers):
     """Members with a separate ``dataLogDir``, several snapshots, and no reconfiguration. One member is standalone."""
 
     volumes = ("data", "log")
+    lost_quorum = r"`rm \S+quorate\.superblock`"
 
     def __init__(self, root: Path, system: System, size: int = 3, *, apache: bool = False) -> None:
         super().__init__(root, system, size)
@@ -73,6 +74,11 @@ class ZooKeeper(Servers):
                 found = {reader.string() for _ in range(reader.int32())}
                 return {item: item in found for item in items}
         return {}
+
+    def recover(self, survivor: int) -> None:
+        """Accept the loss of the writes that only the logs in an empty mount point had."""
+        for node in self.members:
+            (self.volume(node, "data") / "quorate.superblock").unlink(missing_ok=True)
 
     def grow(self, node: int) -> None:
         self.configure()
