@@ -9,6 +9,7 @@ may be killed or started alone in each:
     advanced one. All that Kafka had committed is on a majority, so a majority of *copies* is enough. A controller
     without a copy may have lost it, and does not count: the leader then waits for more copies, or for all controllers.
     A new cluster begins if a majority has no trace of an earlier one, and neither has any other connected controller.
+    A leader that cannot ask a connected controller, for example because its own password is wrong, lets that one lead.
 *Imported*
     It has applied metadata that continues its own copy. The file ``IMPORTED`` records this, with the epoch in Kafka's
     ``quorum-state``. Later starts skip the copy, unless Kafka has changed that epoch.
@@ -77,7 +78,7 @@ class InitialState:
 
     ``own`` is this node's copy. ``voters()`` returns the addresses of all voters, including this one. ``epoch`` is
     the highest epoch of Kafka's quorum that this node has seen. It is positive if there is any trace of a cluster.
-    ``is_connected`` returns whether a controller is known to run.
+    ``is_connected`` returns whether a controller is known to run. ``hand_over`` offers it the leadership.
     """
 
     def __init__(
@@ -88,12 +89,14 @@ class InitialState:
         own: KraftMetadata | None,
         epoch: int,
         is_connected: Callable[[int], bool],
+        hand_over: Callable[[int], None],
     ) -> None:
         self.data = b"" if own is None else b"".join(snapshot(own.image))
         """The snapshot that this controller offers to the others."""
         self.log_end = (-1, -1) if own is None else (own.epoch, own.end)
         self.epoch = epoch
         self.is_connected = is_connected
+        self.hand_over = hand_over
         self._env = env
         self._node = node
         self._voters = voters
@@ -128,6 +131,7 @@ class _Search:
         self._copies = int(initial.log_end[1] > 0)
         self._epoch = initial.epoch
         self._is_connected = initial.is_connected
+        self._hand_over = initial.hand_over
         self._log_end, self._best = initial.log_end, initial.data
         self._links: dict[int, NodeConnection] = {}
         self._stopped = False
@@ -146,7 +150,12 @@ class _Search:
 
         def lost(_: NodeConnection) -> None:
             if self._links.pop(other, None) is not None and not self._stopped:
-                self._env.call_at(self._env.now() + METADATA_FETCH_BACKOFF, lambda: self._fetch_from(other, address))
+                self._env.call_at(self._env.now() + METADATA_FETCH_BACKOFF, retry)
+
+        def retry() -> None:
+            self._fetch_from(other, address)
+            if not self._stopped and self._is_connected(other):
+                self._hand_over(other)  # It has dialled this controller, so requests work in that direction.
 
         def on_response(response: Message | None) -> None:
             if response is None or self._stopped:

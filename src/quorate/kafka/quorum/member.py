@@ -104,7 +104,9 @@ class ControllerMember:
         if not is_imported(journal, quorum_epoch):
             copy = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
         epoch = max(quorum_epoch, 0 if copy is None else copy.epoch, int(has_partitions))
-        self._initial_state = InitialState(env, config.node_id, self._founders, copy, epoch, self._is_connected)
+        self._initial_state = InitialState(
+            env, config.node_id, self._founders, copy, epoch, self._is_connected, self._hand_over
+        )
 
         # Recover the log. The host calls ``_create_controller``, and restores the newest snapshot into the result.
         self.service: QuorumController
@@ -226,6 +228,10 @@ class ControllerMember:
         self._pending = pending, reviews + 1 if pending == before else 1
         if pending is not None and self._pending[1] == _PENDING_REVIEWS:
             log.warning("%s", pending)
+
+    def _hand_over(self, node: int) -> None:
+        if self.service.replica.leading:
+            self._host.hand_over(sid_of(node), lambda _: None)  # The search asks again if this fails.
 
     def _founders(self) -> dict[int, tuple[str, int]]:
         dialled = self._host.dialled()

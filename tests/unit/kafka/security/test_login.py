@@ -94,14 +94,17 @@ def test_brokers_authenticate_with_scram() -> None:
     restart_and_rejoin(nodes, 3)
 
 
-def test_node_with_a_wrong_password_cannot_join(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("wrong", [1, 2, 3])
+def test_node_with_a_wrong_password_cannot_join(caplog: pytest.LogCaptureFixture, wrong: int) -> None:
+    """The others can log in to it, so it may win the first election."""
     nodes = SecuredNodes(3)
-    nodes.kill(3)
-    nodes.wrong = 3
-    nodes.start(3)
-    nodes.until(lambda: nodes.ready == {1, 2})
+    nodes.kill(wrong)
+    nodes.wrong = wrong
+    nodes.start(wrong)
+    others = {1, 2, 3} - {wrong}
+    nodes.until(lambda: nodes.ready >= others)
     nodes.advance(5)
-    assert nodes.ready == {1, 2}
+    assert nodes.ready == others
     assert "cannot log in as node: Authentication failed: Invalid username or password" in caplog.text
 
 
