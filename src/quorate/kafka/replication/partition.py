@@ -493,6 +493,7 @@ class Partition:
 
         Only an unclean election truncates committed records.
         """
+        self._leader_high_watermark = min(self._leader_high_watermark, offset)  # The truncation may end later.
         if action == FollowerAction.TRUNCATE_FULLY or offset < self._log.high_watermark:
             self._log.high_watermark = offset
             self.events.append(HighWatermark(offset))
