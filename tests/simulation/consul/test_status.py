@@ -13,7 +13,7 @@ from quorate.net.http.message import Response
 
 def assert_knows_leader(cluster: VirtualCluster, server: Server, checked: list[str], write: Response) -> None:
     """Check the status in the same instant as the write's response. No time passes for these requests."""
-    if write.status != 200:
+    if write.status != 200 or server.name in checked:  # A later response may outlive the leader that sent it.
         return
     assert server.part is not None
     leader = f"{cluster.leader().machine.address}:8300"

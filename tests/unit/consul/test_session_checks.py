@@ -75,6 +75,8 @@ def test_session_that_races_with_the_failure_does_not_survive(servers: VirtualSe
         creations.append(servers.send(1, "PUT", "/v1/session/create", node="a"))
         servers.advance(0.001)
     servers.until(lambda: failure.status == 200, "the check fails")
+    # A creation that is still pending when the check passes again may rightly succeed.
+    servers.until(lambda: all(creation.status for creation in creations), "the creations end")
     report(servers, "a", sid=2)
     servers.advance(2.5)
     assert {creation.status for creation in creations} == {200, 500}

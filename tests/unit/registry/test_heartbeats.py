@@ -97,6 +97,7 @@ def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(s
     registry = servers.registries[1]
     eureka = EurekaEndpoints(registry.env, registry, EurekaSettings(), Backlog(registry.env), ACLS_DISABLED)
     servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request))})
+    servers.until(lambda: registry.loaded, "the member has been current", 5)
     assert servers.request(1, "GET", "/eureka/apps/delta").status == 200
     servers.cut_off(1)
     servers.advance(6)

@@ -1,9 +1,10 @@
 """A host beside members that have lost or rolled back their disks (docs/decisions/0045)."""
 
 import pytest
-from tests.unit.consensus.paxos.harness import NEW, OLD, Node, commands, only
+from tests.unit.consensus.paxos.harness import NEW, NOOP, OLD, Node, commands, members, only
 
 from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.members import pack
 from quorate.consensus.paxos.messages import (
     Accepted,
     AcceptSync,
@@ -137,7 +138,10 @@ def test_first_election_includes_every_connected_member() -> None:
 
 
 def test_connected_member_that_never_promises_prevents_only_one_election() -> None:
-    node = restarted_with_log(1, 2, 3)
+    node = Node()
+    recorded = pack([node.group.peer.announced[1], *members(2, 3)])
+    node.follow(OLD, (NOOP, PaxosEntry(Kind.MEMBERS, recorded)), 2)
+    node = node.restarted()
     ballot = probe(node)
     for sender in (2, 3):
         node.receive(sender, ProbeReply(ballot, True, OLD))

@@ -161,7 +161,8 @@ def test_consumers_may_read_from_followers_since_version_11() -> None:
     create(Client(nodes, 1), "t", replication_factor=2)
     leader = leader_of(nodes, "t")
     follower = 3 - leader
-    produce(Client(nodes, leader), "t", batch("a"))
+    nodes.until(lambda: "t" in nodes.nodes[leader].metadata.image.topics)
+    assert produce(Client(nodes, leader), "t", batch("a"))["error_code"] == ErrorCode.NONE
     nodes.advance(1)
     client = Client(nodes, follower)
     assert values(fetch(client, "t", 0)["records"]) == ["a"]

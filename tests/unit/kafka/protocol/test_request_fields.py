@@ -18,6 +18,7 @@ UNREAD = {
     "AddRaftVoterRequest.ack_when_committed": "The response always follows the commit.",
     "BrokerRegistrationRequest.is_migrating_zk_broker": "Only Quorate's brokers register.",
     "FetchSnapshotRequest.max_bytes": "Only Quorate's nodes fetch snapshots, in chunks of a fixed size.",
+    "FetchSnapshotRequest.replica_directory_id": "A fetch is no vote. Voters announce their directories to Paxos.",
     "JoinGroupRequest.reason": "Kafka only logs it.",
     "LeaveGroupRequest.reason": "Kafka only logs it.",
     "UnregisterControllerRequest.controller_id": "The API is not served.",
