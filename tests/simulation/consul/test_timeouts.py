@@ -113,10 +113,10 @@ def test_leader_change_delays_requests_without_errors(store: VirtualConsul) -> N
     session = store.session(1, TTL="10s")
     store.request(1, "PUT", "/v1/kv/key", "1")
     old = store.world.leader()
-    (one, _) = [sid for sid in MEMBERS if sid != old]
+    followers = {sid: store.stores[sid].service for sid in MEMBERS if sid != old}
     store.world.kill(old, powered=True)
-    # The member is running.
-    store.until(lambda: store.world.service(one).leader == 0, "the follower notices that the leader is gone")  # type: ignore[union-attr]
+    store.until(lambda: any(not service.leader for service in followers.values()), "a follower misses the leader", 10)
+    one = next(sid for sid, service in followers.items() if not service.leader)
     requests = [
         ("GET", "/v1/kv/key"),
         ("GET", "/v1/kv/key?consistent"),
