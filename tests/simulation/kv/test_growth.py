@@ -132,7 +132,8 @@ def test_restarted_members_apply_their_log_in_slices(restarted: str, monkeypatch
     def checked(self: Group, events: list[Event]) -> None:
         before = self.applied
         handle(self, events)
-        assert self.applied - before <= 4  # two values, and entries without a command
+        applied = self.peer.acceptor.log.between(before + 1, self.applied)
+        assert sum(len(entry.payload) > 100_000 for entry in applied) <= 2
         assert not self.leading or self.applied == self.peer.acceptor.log.decided
 
     with VirtualConsul(snapshot_entries=1000, segment=1 << 24) as cluster:
