@@ -119,6 +119,13 @@ class LeaderState:
             raise KafkaError(
                 ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {follower} is not a replica in the leader's metadata"
             )
+        if broker_epoch >= 0:
+            # A higher epoch than the registered one may be that of a broker in a copy of the cluster.
+            known = self.alive(follower)
+            if broker_epoch < (progress.broker_epoch or 0) if known is None else broker_epoch != known:
+                raise KafkaError(
+                    ErrorCode.NOT_LEADER_OR_FOLLOWER, f"another process is registered as broker {follower}"
+                )
         log = self.log
         log_end = log.end_offset
         if offset < log.start_offset or (last_fetched_epoch < 0 and offset > log_end):
@@ -126,12 +133,6 @@ class LeaderState:
         diverging = find_divergence(log, offset, last_fetched_epoch)
         if diverging is not None:
             return diverging
-        if broker_epoch >= 0:
-            known = self.alive(follower)
-            if broker_epoch < (progress.broker_epoch or 0) or (known is not None and broker_epoch < known):
-                raise KafkaError(
-                    ErrorCode.NOT_LEADER_OR_FOLLOWER, f"broker {follower} has restarted since it sent this fetch"
-                )
         moved = offset != progress.end
         progress.update(now, offset, log_start, log_end, broker_epoch)
         if self.pending is None and follower not in self.state.isr and self.may_join(follower, progress):

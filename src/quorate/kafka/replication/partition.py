@@ -306,7 +306,7 @@ class Partition:
 
         Raises:
             KafkaError: As ``check_leader``. UNKNOWN_LEADER_EPOCH if ``follower`` is not a known replica,
-                NOT_LEADER_OR_FOLLOWER if that broker has restarted since, LEADER_NOT_AVAILABLE during an unclean
+                NOT_LEADER_OR_FOLLOWER if another process has that broker's id, LEADER_NOT_AVAILABLE during an unclean
                 recovery, INCONSISTENT_CLUSTER_ID if the follower's log has rejoined.
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:

@@ -177,6 +177,23 @@ def test_follower_with_a_stale_broker_epoch_is_not_proposed() -> None:
     assert bench.proposal().isr[-1] == (3, 31)
 
 
+def test_copy_of_a_follower_neither_acknowledges_nor_locks_out_the_original() -> None:
+    """The copy has registered with a copy of the controllers, which has given it a higher broker epoch."""
+    bench = Bench()
+    del bench.alive[3]
+    bench.lead(isr=(1, 2))
+    bench.fetch(3, 0, broker_epoch=31)
+    bench.alive[3] = 30
+    bench.lead(partition_epoch=8)
+    bench.write(2)
+    bench.fetch(2, 2)
+    for offset in (2, 9):  # The second would tell the copy to truncate its log.
+        assert error_code(bench.fetch, 3, offset, 5, 31) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert bench.committed == 0
+    bench.fetch(3, 2)
+    assert bench.committed == 2
+
+
 def test_lagging_follower_counts_until_its_removal_is_confirmed() -> None:
     bench = Bench()
     bench.lead()
