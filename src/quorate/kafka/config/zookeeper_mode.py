@@ -11,7 +11,6 @@ from quorate.common.address import join_host_port
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.kafka.config.listeners import (
     ADVERTISED,
-    BOOTSTRAP_SERVERS,
     CONTROLLER_ID_MAX,
     CONTROLLER_NAMES,
     LISTENERS,
@@ -110,7 +109,7 @@ class ZooKeeperSettings:
             "process.roles": "broker,controller",
             "node.id": str(node_id),
             CONTROLLER_NAMES: _LISTENER,
-            BOOTSTRAP_SERVERS: _ADDRESS,
+            VOTERS: f"{node_id}@{_ADDRESS}",
         }
         return [
             *self._found.values(),
