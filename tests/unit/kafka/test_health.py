@@ -136,3 +136,10 @@ def test_dedicated_controllers_report_when_they_become_ready() -> None:
         node.changed = partial(changed, number)
     wait_until_green(nodes)
     assert reported == dict.fromkeys(nodes.nodes, "")
+
+
+def test_broker_that_responds_only_to_api_versions_is_no_controller() -> None:
+    (probe,), responses, nodes = SERVICE.probes, list[bytes](), started(1)
+    OneShot(nodes.client_env, (nodes.address(1), PORT), probe.request, probe.is_complete, SECOND, responses.append)
+    nodes.until(lambda: bool(responses))
+    assert SERVICE.evidence([responses[0][: 4 + int.from_bytes(responses[0][:4])]]) is None

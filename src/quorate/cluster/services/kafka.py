@@ -30,7 +30,7 @@ _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0
 """An encoded DescribeQuorum v0 request."""
 _PROBE = len(KAFKA_REQUEST).to_bytes(4) + KAFKA_REQUEST + _METADATA + _QUORUM
 """The probe. A broker forwards its last request, so a response shows that it reaches the active controller."""
-_DESCRIBE_QUORUM = 55
+_METADATA_KEY, _DESCRIBE_QUORUM = 3, 55
 _NO_CONTROLLER = (7, 41)
 """The error codes REQUEST_TIMED_OUT and NOT_CONTROLLER."""
 _HANDSHAKE = b"\0\0\0\x11\0\x11\0\1\0\0\0\1\xff\xff\0\5PLAIN"
@@ -214,8 +214,8 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     frames = _frames(responses[0])
     health, found = Health.find(frames[0]) if frames else None, _metadata(frames)
     build = build_after(b"quorate_build_", frames[0]) if frames else "-"
-    if health is not None and (health.problem or len(frames) == 1):
-        # A controller listener closes the connection after the first response.
+    if health is not None and (health.problem or not _supports(frames[0], _METADATA_KEY)):
+        # A controller listener lacks Metadata, and closes the connection after the first response.
         return "" if health.problem else "controller", *["-"] * 5, build
     if found is None:
         return None
@@ -227,8 +227,12 @@ def _reaches_controller(frames: Sequence[bytes]) -> bool:
     """Return whether a controller has responded to DescribeQuorum, or the broker lacks it, as in ZooKeeper mode."""
     if len(frames) > 2:
         return int.from_bytes(frames[2][9:11]) not in _NO_CONTROLLER
+    return not _supports(frames[0], _DESCRIBE_QUORUM)
+
+
+def _supports(api_versions: bytes, key: int) -> bool:
     # ApiVersions v3 has the number of APIs, plus one, in byte 10. Seven bytes follow for each, the key first.
-    return _DESCRIBE_QUORUM not in frames[0][12 : 4 + 7 * int.from_bytes(frames[0][10:11]) : 7]
+    return key in api_versions[12 : 4 + 7 * int.from_bytes(api_versions[10:11]) : 7]
 
 
 def _health(responses: Sequence[bytes]) -> Health:
