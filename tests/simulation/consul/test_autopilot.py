@@ -218,6 +218,22 @@ def test_a_copy_stops_when_it_finds_its_original_late() -> None:
     cluster.assert_nothing_is_lost(cluster.servers[:3])
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_moved_server_outlasts_its_own_copy_at_its_previous_address(seed: int) -> None:
+    cluster = VirtualCluster(seed, 3, 1)
+    old, new = followers(cluster)[0], cluster.servers[3]
+    old.crash()
+    new.folders = deepcopy(old.folders)
+    new.start()
+    assert cluster.run(10, lambda: new.healthy and bool(new.state.moved_from))
+    new.crash()
+    old.folders, old.may_exit, new.may_exit = deepcopy(new.folders), True, True
+    new.start()
+    old.start()
+    assert cluster.run(5, lambda: old.part is None)
+    assert cluster.run(5, lambda: new.part is not None and new.healthy), "the original stops too"
+
+
 def test_a_removed_server_does_not_remove_others_for_a_token_that_was_deleted_since() -> None:
     cluster = VirtualCluster(1, 3, 0)
     leader, (removed, other) = cluster.leader(), followers(cluster)

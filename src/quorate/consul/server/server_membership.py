@@ -173,7 +173,10 @@ class ServerMembership:
     def _may_be_copy(self, others: list[Status]) -> bool:
         """Return whether this server must first look for itself at its former address. Stop if it ever runs there."""
         address = self.former_address or self.state.moved_from
-        if not any(other.contact.id == self.state.id and other.contact.address == address for other in others):
+        twins = [other for other in others if other.contact.id == self.state.id and other.contact.address == address]
+        if not self.former_address:  # A twin that has not stored its address yet is the copy, and stops by itself.
+            twins = [twin for twin in twins if address in [contact.address for contact in twin.state.contacts]]
+        if not twins:
             return bool(self.former_address) and not self.discovery.tried
         self._failed(
             f"this data_dir is a copy, and its original runs at {address}; stop that one if the server has moved. For"
