@@ -3,7 +3,6 @@
 To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """
 
-import time
 from pathlib import Path
 from random import Random
 
@@ -20,6 +19,7 @@ SEQUENCES = [
     ("store", "grow; restore 2; readdress 2; repair"),
     ("store", "shrink 1; restore 3; readdress 3; repair"),
     ("store", "readdress 3; repair; restore 1; repair"),
+    ("consul", "copy"),
     ("kafka-image", "unmount 2; start 2; repair"),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
@@ -55,15 +55,13 @@ def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> No
         assert store.address(2) in listed.stdout
 
 
-@pytest.mark.slow
 def test_zookeeper_reports_the_writes_that_a_late_mount_hides(tmp_path: Path) -> None:
     with Operator(CLUSTERS["zookeeper-standalone"](tmp_path, VirtualSystem())) as operator:
-        operator.replay("stop 1; unmount 1 log; start 1; write")
-        time.sleep(1)  # The superblock follows the log with a delay, in virtual time.
-        operator.replay("repair")
+        operator.replay("stop 1; unmount 1 log; start 1; write; repair")
         assert operator.repairs[-1].remedies == ["recover"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
 def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path: Path) -> None:
     replay(cluster, sequence, tmp_path)

@@ -144,6 +144,53 @@ def test_transaction_in_flight_at_a_clean_stop_matters_only_in_an_ensemble(membe
     assert set(world.versions()) == {-1 if members == ALL else 3}
 
 
+def test_stop_during_the_start_covers_no_log_that_was_not_replayed() -> None:
+    world = VolumeWorld(1)
+    world.members = (1,)
+    world.run(1)
+    world.write(3)
+    world.stop(1)
+    world.start(1)
+    world.shut_down(1)
+    world.unmount_logs(1)
+    world.run(1)
+    assert world.versions() == [-1], "serves without the logs"
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_late_mount_hides_no_write(clean: bool) -> None:
+    world = VolumeWorld(1)
+    world.members = (1,)
+    world.run(1)
+    world.write(3)
+    world.shut_down(1)
+    image = world.unmount_logs(1)[1]
+    world.run(1)
+    early = world.image(1)[-1]
+    world.write(3)
+    (world.shut_down if clean else world.stop)(1)
+    world.mount(1, [*world.image(1)[:-1], early])  # The superblock follows the log with a delay.
+    world.mount_log(1, image)
+    world.run(1)
+    assert world.versions() == [6 if clean else -1], "serves without the logs"
+
+
+def test_log_that_was_given_up_does_not_continue_a_later_history() -> None:
+    world = VolumeWorld(1)
+    world.checker, world.members = cast(Any, Unchecked()), (1,)
+    world.run(1)
+    world.write(9)
+    world.stop(1)
+    image = world.unmount_logs(1)[1]
+    world.disks[1].superblock.files.wipe()
+    world.run(1)
+    world.write(1)
+    world.shut_down(1)
+    world.mount_log(1, image)
+    world.run(1)
+    assert world.versions() == [-1], "mixes two histories"
+
+
 def test_operator_accepts_the_loss_of_all_logs() -> None:
     world = written()
     world.unmount_logs(*ALL)
@@ -304,6 +351,35 @@ def test_history_is_set_aside_if_the_leader_shows_none(writes: int) -> None:
     (folder,) = world.kept(1)
     for path in (f"{FOLDER}/snapshot.0", f"{FOLDER}/log.1"):
         assert copy.read(f"{folder}/{path}").rstrip(b"\0") == before[path].rstrip(b"\0")
+
+
+def test_set_aside_copy_survives_a_full_disk_and_replaces_no_earlier_one() -> None:
+    world = VolumeWorld(1, terms=False)
+    world.alone(1, 3)
+    world.run(2, 3)
+    world.run(1)
+    world.stop(*ALL)
+    (folder,) = world.kept(1)
+    first = world.volume(1, DATA).durable().read(f"{folder}/{FOLDER}/log.1")
+    other = VolumeWorld(2, terms=False)
+    other.alone(1, 3)
+    world.mount(1, other.image(1))
+    disk, earlier = world.volume(1, DATA), f"{folder}/{FOLDER}/log.1"
+    disk.make_folder(f"{folder}/{FOLDER}")
+    for operation in (Write(earlier, 0, [first]), Sync(earlier), Sync(f"{folder}/{FOLDER}")):
+        disk.execute(operation)
+    world.run(2, 3)
+    world.start(1)
+    while len(world.kept(1)) < 2 and world.versions()[0] < 0:
+        world.scheduler.step()
+    disk.full = True
+    world.run()
+    assert disk.durable().read(earlier) == first, "overwrites an earlier copy"
+    assert "make room" in world.refused[1]
+    disk.full = False
+    world.run(1)
+    assert (world.versions(), world.kept(1)) == ([0] * 3, [folder, f"{folder}-2"])
+    assert disk.durable().read(earlier) == first != disk.durable().read(f"{folder}-2/{FOLDER}/log.1")
 
 
 @pytest.mark.parametrize("of_apache", [False, True])

@@ -1,18 +1,29 @@
 """Copies a member's history before it is replaced by one that may lack acknowledged transactions (docs/decisions/0051).
 
 The copy has the newest snapshot and the logs after it, in ``dataDir/set-aside-<last zxid>/version-2``. Autopurge does
-not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable.
+not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable. It gets
+its name when it is complete, and never replaces an earlier copy.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.common.disk import Disk, Remove, Sync, Write
+from quorate.common.disk import Disk, Remove, Rename, Sync, Write
 from quorate.zookeeper.persistence.snapshot_install import Step
 from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, files_from, log_files, zxid_of
 
 PREFIX: Final = "set-aside-"
+_UNFINISHED: Final = f"{PREFIX}unfinished"
 _PIECE: Final = 1 << 20
+
+
+def unused_folder(data_disk: Disk, zxid: int) -> str:
+    """Return the name for the copy of a history that ends at ``zxid``. Another history may have ended there too."""
+    folder, number = f"{PREFIX}{zxid:#x}", 1
+    while data_disk.exists(folder):
+        number += 1
+        folder = f"{PREFIX}{zxid:#x}-{number}"
+    return folder
 
 
 def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str) -> Iterator[Step]:
@@ -20,14 +31,16 @@ def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: st
     names = [name for name in data_disk.list(FOLDER) if zxid_of(name, SNAPSHOT_PREFIX) >= max(snapshot_zxid, 0)]
     logs = [path for _, path in files_from(log_files(log_disk), snapshot_zxid + 1)]
     files = [*[(data_disk, f"{FOLDER}/{name}") for name in names], *[(log_disk, path) for path in logs]]
-    data_disk.make_folder(f"{folder}/{FOLDER}")
+    inner = f"{_UNFINISHED}/{FOLDER}"
+    data_disk.make_folder(inner)
+    yield data_disk, [Remove(f"{inner}/{name}") for name in data_disk.list(inner)]
     for disk, path in files:
-        target, offset = f"{folder}/{path}", 0
-        yield data_disk, [Remove(target), Write(target, 0, [b""])]
+        target, offset = f"{_UNFINISHED}/{path}", 0
+        yield data_disk, [Write(target, 0, [b""])]
         while piece := disk.read(path, offset, _PIECE):
             # Preallocated zeros are left out. Zeros in a record become a hole before its end mark.
             if path not in logs or piece.strip(b"\0"):
                 yield data_disk, [Write(target, offset, [piece])]
             offset += len(piece)
         yield data_disk, [Sync(target)]
-    yield data_disk, [Sync(f"{folder}/{FOLDER}")]
+    yield data_disk, [Sync(inner), Rename(_UNFINISHED, folder), Sync("")]

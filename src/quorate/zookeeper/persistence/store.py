@@ -203,7 +203,8 @@ class Store:
         recovered = Recovered(found.tree, zxid, found.tail, found.accepted_epoch, found.current_epoch)
         superblock = self._superblock
         if superblock is not None:
-            superblock.recover(found, settings.log_folder, pairing is not None and pairing.log_missing)
+            missing = pairing is not None and (pairing.other_log if found.tail else pairing.log_missing)
+            superblock.recover(found, settings.log_folder, missing)
             recovered.lost = superblock.lost
             recovered.unpaired = superblock.lost > 0 and pairing is not None and pairing.known
             recovered.incomplete = superblock.incomplete
@@ -253,17 +254,17 @@ class Store:
         if self._superblock is not None:
             self._superblock.flush()
 
-    def cover_log(self, tree: DataTree, standalone: bool, deadline: int, done: Done) -> None:
+    def cover_log(self, tree: DataTree, serves_alone: bool, deadline: int, done: Done) -> None:
         """After ``stop``, write a snapshot of ``tree``, so that the next start does not need a separate dataLogDir.
 
-        The snapshot is cancelled at ``deadline``. Only a ``standalone`` server knows that what it has logged, but not
-        applied, was never acknowledged.
+        The snapshot is cancelled at ``deadline``. Only a server that ``serves_alone`` has replayed its log, and knows
+        that what it has logged since, but not applied, was never acknowledged.
         """
         zxid = tree.last_zxid
         marking: list[Step] = [(self._data_disk, [Write(volumes.COVERED, 0, [b""]), Sync(FOLDER)])]
 
         def written(error: StorageError | None) -> None:
-            if error is None and self.snapshot_zxid == zxid and (standalone or zxid >= self._txn_log.last_zxid):
+            if error is None and self.snapshot_zxid == zxid and (serves_alone or zxid >= self._txn_log.last_zxid):
                 self._lower_durable_end(zxid, partial(self._steps, marking, done), done)
             else:
                 done(error)
@@ -370,14 +371,16 @@ class Store:
 
     def _set_aside(self, finished: Done) -> None:
         self._cancel_snapshot()
-        folder = f"{set_aside.PREFIX}{self._txn_log.last_zxid:#x}"
-        _log.warning(
-            "the new history may lack acknowledged transactions, so the present one is kept in %s%s",
-            self._settings.data_folder,
-            folder,
-        )
+        folder = set_aside.unused_folder(self._data_disk, self._txn_log.last_zxid)
+        shown = self._settings.data_folder + folder
+        _log.warning("the new history may lack acknowledged transactions, so the present one is kept in %s", shown)
+
+        def copied(error: StorageError | None) -> None:
+            remedy = f"The history is unchanged; make room for its copy in {shown}, and start the member again"
+            finished(None if error is None else StorageError(f"{error}. {remedy}"))
+
         steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder)
-        self._after_flush(partial(self._copy, steps, finished), finished)
+        self._after_flush(partial(self._copy, steps, copied), finished)
 
     def _copy(self, steps: Iterator[Step], finished: Done) -> None:
         step = next(steps, None)

@@ -78,7 +78,7 @@ class HistorySuperblock:
         self._ends: list[int] = []
 
     def recover(self, found: Recovery, log_folder: str, log_missing: bool = False) -> None:
-        """Compare the recovered history with the file. ``log_missing`` is that of ``volumes.Pairing``.
+        """Compare the recovered history with the file. ``log_missing`` comes from ``volumes.Pairing``.
 
         Raises:
             CorruptionError: The history has a gap, or the directory belongs to another member.

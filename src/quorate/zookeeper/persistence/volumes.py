@@ -1,8 +1,9 @@
 """The file that shows that a separate ``dataLogDir`` belongs to its ``dataDir``.
 
-Both have it in ``version-2``, with the same random id as text. Apache ignores it. The superblock then shows whether the
-two are of the same time. From a clean stop until the next start, an empty file in ``dataDir`` shows that a snapshot
-covers the log. Many containers keep only ``dataDir``.
+Both have it in ``version-2``, with the same text: a random id of the pair, and one of the log, which is new for each
+empty ``dataLogDir``. Apache ignores it. The superblock then shows whether the two are of the same time. From a clean
+stop until the next start, an empty file in ``dataDir`` shows that a snapshot covers the log. Many containers keep only
+``dataDir``.
 """
 
 from typing import Final
@@ -15,6 +16,7 @@ from quorate.zookeeper.persistence.txn_log import FOLDER, log_files
 PATH: Final = f"{FOLDER}/quorate.pair"
 COVERED: Final = f"{FOLDER}/quorate.covered"
 _TEMPORARY: Final = f"{PATH}.tmp"
+_ID_CHARS: Final = 16
 
 
 class Pairing:
@@ -24,16 +26,23 @@ class Pairing:
         log_id, data_id = [disk.read(PATH) if disk.exists(PATH) else b"" for disk in (log_disk, data_disk)]
         self.known = bool(data_id)
         """Whether ``dataDir`` has been used with a separate ``dataLogDir``."""
-        self.foreign = bool(log_id and data_id) and log_id != data_id
+        self.foreign = bool(log_id and data_id) and log_id[:_ID_CHARS] != data_id[:_ID_CHARS]
+        if log_id or (data_id and log_files(log_disk)):  # Logs that were moved by hand need no id.
+            text = log_id or data_id
+        else:
+            new = env.secret(_ID_CHARS // 2).hex().encode()
+            text = b"%b %b\n" % (data_id[:_ID_CHARS] or new, new)
         covered = data_disk.exists(COVERED)
-        self.log_missing = self.known and not covered and not log_id and not log_files(log_disk)
-        """Whether ``dataLogDir`` is needed, but is empty. Logs that were moved by hand need no id."""
-        write = Write(_TEMPORARY, 0, [data_id or log_id or f"{env.secret(8).hex()}\n".encode()])
+        self.other_log = self.known and text != data_id
+        """Whether ``dataLogDir`` is empty, or was used before the last one. It must not continue the snapshot."""
+        self.log_missing = self.other_log and not covered
+        """Whether the last ``dataLogDir`` is needed instead."""
+        write = Write(_TEMPORARY, 0, [text])
         self.steps: list[Step] = [
             (disk, [Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH), Sync(FOLDER)])
             for disk, found in ((log_disk, log_id), (data_disk, data_id))
-            if not found
+            if found != text
         ]
-        """The operations that write the missing ids. After a crash between them, the log does not seem missing."""
+        """The operations that give both directories the same ids."""
         if covered:
             self.steps.append((data_disk, [Remove(COVERED), Sync(FOLDER)]))

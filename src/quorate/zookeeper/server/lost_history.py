@@ -11,14 +11,15 @@ from quorate.zookeeper.persistence.store import Recovered
 from quorate.zookeeper.persistence.superblock import EVERYTHING
 
 _MOUNT = "If a volume is not mounted, stop the member and mount it"
+_CONTAINER = " (for a container, with `docker compose run --rm SERVICE` before it)"
 
 
 def _remedy(config: MemberConfig, lost: int) -> str:
     if lost == EVERYTHING:
         marker = quote(os.path.join(config.data_dir, INITIALIZE))
-        return f"{_MOUNT}. To begin with an empty database, stop the member and run `touch {marker}`"
+        return f"{_MOUNT}. To begin with an empty database, stop the member and run `touch {marker}`{_CONTAINER}"
     file = quote(os.path.join(config.data_dir, superblock.FILE))
-    return f"{_MOUNT}. To accept the loss instead, stop the member and run `rm {file}`"
+    return f"{_MOUNT}. To accept the loss instead, stop the member and run `rm {file}`{_CONTAINER}"
 
 
 def _is_accepted(config: MemberConfig, recovered: Recovered) -> bool:

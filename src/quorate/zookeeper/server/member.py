@@ -320,7 +320,7 @@ class ZooKeeperMember(Driver):
         if self._deferred:  # The tree may belong to a history that the store has replaced.
             done(None)
         else:
-            self.store.cover_log(self.server.tree, self.peer is None, deadline, done)
+            self.store.cover_log(self.server.tree, self.peer is None and self.role.serving, deadline, done)
 
     # ---- the drain
 
