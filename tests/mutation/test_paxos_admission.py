@@ -1,4 +1,4 @@
-"""Directed scenarios detect planted bugs in the admission of Paxos members. Random faults rarely meet their moment."""
+"""Directed scenarios detect planted bugs in the membership of a Paxos group. Random faults rarely expose them."""
 
 from collections.abc import Callable
 from functools import partial
@@ -6,18 +6,26 @@ from functools import partial
 import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.simulation.paxos import test_admission as directed
+from tests.unit.consensus.paxos import test_elections as elections
 
 from quorate.consensus.paxos import admission
 from quorate.consensus.paxos.leader import PaxosLeader
+from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.peer import PaxosPeer
 
 _record = PaxosLeader.record_announcements
 _journal_id = admission.journal_id
+_redial = Links._redial
 
 
 def _record_without_revoking(self: PaxosLeader) -> None:
     with patched(Patch(admission, "may_vote", lambda record, announced: True)):
         _record(self)
+
+
+def _dial_only_lesser_sids(self: Links, sid: int) -> None:
+    if sid < self._sid:
+        _redial(self, sid)
 
 
 BUGS: dict[str, tuple[Patch, Callable[[pytest.MonkeyPatch], None]]] = {
@@ -40,6 +48,14 @@ BUGS: dict[str, tuple[Patch, Callable[[pytest.MonkeyPatch], None]]] = {
     "founder-ignores-a-log": (
         Patch(PaxosPeer, "join", lambda self: None),
         directed.test_founders_that_have_met_a_log_begin_no_other,
+    ),
+    "lesser-waits": (
+        Patch(Links, "_redial", _dial_only_lesser_sids),
+        partial(directed.test_members_get_new_addresses_one_at_a_time, order=(1, 2, 3)),
+    ),
+    "members-of-own-log": (
+        Patch(PaxosLeader, "_members_with", lambda self, first, entries: self._acceptor.log.members),
+        lambda _: elections.test_quorum_is_that_of_the_last_configuration_in_the_adopted_log(before=()),
     ),
 }
 """Each bug's patch, and the test that detects it."""

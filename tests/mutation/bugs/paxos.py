@@ -19,8 +19,6 @@ from quorate.consensus.paxos.group import Group
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.leader import PaxosLeader
-from quorate.consensus.paxos.links import Links
-from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
@@ -211,10 +209,6 @@ def _settled_at_once(self: Journal, done: Done) -> None:
     done(None)
 
 
-def _own_members(self: PaxosLeader, first: int, entries: Any) -> Members:
-    return self._acceptor.log.members
-
-
 def _hand_over_keeping_the_lease(self: PaxosLeader) -> None:
     from quorate.consensus.paxos.messages import Lead
 
@@ -228,14 +222,6 @@ _heartbeat = PaxosPeer._heartbeat
 def _learn_in_any_ballot(self: PaxosPeer, sender: int, message: Any) -> None:
     self.acceptor.learn(message.decided)
     _heartbeat(self, sender, message)
-
-
-_redial = Links._redial
-
-
-def _lesser_waits(self: Links, sid: int) -> None:
-    if sid < self._sid:
-        _redial(self, sid)
 
 
 _begin = ExpiryTracker.begin
@@ -356,8 +342,10 @@ BUGS: Final = Catalog(
         "lease-not-kept",
         "An acceptor promises another leader while it is bound by a lease.",
         Patch(Acceptor, "may_promise", _may_always_promise),
-        faults=("oneway", "partition", "hand_over"),
-        options=_LEASED,
+        # Only a restarted acceptor grants a probe before its lease has ended.
+        faults=("forgetful_voter",),
+        without=FAULTS,
+        options={**_LEASED, **_THREE, "faults": 40},
     ),
     _bug(
         "lease-forgotten",
@@ -463,17 +451,12 @@ BUGS: Final = Catalog(
         faults=("lost_promise", "crash"),
     ),
     _bug(
-        "members-of-own-log",
-        "A new leader computes its quorum from the configuration in its own log.",
-        Patch(PaxosLeader, "_members_with", _own_members),
-        faults=("members", "partition", "crash"),
-    ),
-    _bug(
         "lease-kept-when-handed-over",
         "A leader keeps serving lease reads after a handover.",
         Patch(PaxosLeader, "_hand_over", _hand_over_keeping_the_lease),
-        faults=("hand_over", "oneway"),
-        options=_LEASED,
+        faults=("deaf_leader",),
+        without=FAULTS,
+        options={**_LEASED, "clients": 6, "requests": 1000, "faults": 40},
     ),
     _bug(
         "learned-in-any-ballot",
@@ -512,13 +495,6 @@ BUGS: Final = Catalog(
         "An unreadable journal segment is treated as a new one.",
         Patch(journals._Reader, "__init__", _unreadable_is_empty),
         faults=("failing_read",),
-    ),
-    _bug(
-        "lesser-waits",
-        "The member with the lower ID waits for a connection from the other one, which may not know of it.",
-        Patch(Links, "_redial", _lesser_waits),
-        faults=("members", "hand_over"),
-        options=_THREE,
     ),
     _bug(
         "numbers-believed",
