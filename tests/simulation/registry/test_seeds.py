@@ -9,12 +9,15 @@ from quorate.common.time_units import SECOND
 
 pytestmark = pytest.mark.slow
 
+SHORT_LOG = 10
+"""A seed with crashes and a log so short that a restarted member needs a snapshot."""
 
-@few_or_many("seeds", 6, 12)
-def test_fixed_seeds_violate_no_invariant(seeds: int) -> None:
-    totals = passed("registry", range(1, seeds + 1))
-    assert totals.seeds == seeds
-    assert totals.operations > 10 * seeds
+
+@few_or_many("seeds", (*range(1, 6), SHORT_LOG), tuple(range(1, 13)))
+def test_fixed_seeds_violate_no_invariant(seeds: tuple[int, ...]) -> None:
+    totals = passed("registry", seeds)
+    assert totals.seeds == len(seeds)
+    assert totals.operations > 10 * len(seeds)
     assert {"expired in time under a new leader", "snapshot adopted", "znode imported"} <= set(totals.probes)
 
 
