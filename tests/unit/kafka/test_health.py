@@ -13,6 +13,7 @@ from quorate.cluster.verdict import NOT_SERVING, SERVING, Verdict, verdict_of
 from quorate.common.health import Health
 from quorate.common.time_units import SECOND
 from quorate.kafka.protocol import Api
+from quorate.kafka.storage_format import FormatPlan
 from quorate.net.oneshot import OneShot
 
 
@@ -75,6 +76,18 @@ def test_a_broker_that_holds_its_requests_says_why() -> None:
     held = Client(nodes, 1).begin(Api.API_VERSIONS, 3, client_software_name="a", client_software_version="1")
     assert status(nodes).states == {"1": NOT_SERVING}
     assert held() is None
+
+
+def test_a_controller_that_was_formatted_for_another_cluster_is_named() -> None:
+    class OwnIds(Nodes):
+        def format(self, node: int, plan: FormatPlan) -> None:
+            super().format(node, FormatPlan(f"cluster-{node}"))
+
+    nodes = OwnIds(3)
+    nodes.kill(3)
+    nodes.advance(3)
+    (problem,) = status(nodes, 1).problems
+    assert "Another cluster's member runs as controller 2." in problem
 
 
 def test_an_unregistered_broker_is_told_to_restart() -> None:

@@ -72,6 +72,8 @@ class Handshake:
         self.sid = expected
         """The sid that the peer claims. It is authenticated once ``done`` is set."""
         self.done = False
+        self.foreign = 0
+        """The sid that the peer has claimed, if it has named another cluster."""
         self._cluster = cluster
         self._own_sid = sid
         self._nonce = nonce
@@ -130,6 +132,7 @@ class Handshake:
         self._peer_hello = self._take(_HELLO.size)
         _, _, cluster, sid, to, _ = _HELLO.unpack(self._peer_hello)
         if cluster != self._cluster:
+            self.foreign = sid
             raise HandshakeError(f"member {sid} belongs to cluster {cluster:#x}, this one to {self._cluster:#x}")
         if to != self._own_sid or sid in (0, self._own_sid) or (dialled and sid != dialled):
             raise HandshakeError(f"member {sid} wants to reach member {to}, but this is member {self._own_sid}")

@@ -343,7 +343,13 @@ class Host(Driver):
     @property
     def problem(self) -> str | None:
         """The reason why this member is not ready, with the remedy, or None."""
-        return readiness.problem(self.group, self.name_of, self.settings.add, self.settings.recover)
+        problem = readiness.problem(self.group, self.name_of, self.settings.add, self.settings.recover)
+        if problem is None or not self.links.foreign:
+            return problem
+        return (
+            f"{problem}. Another cluster's member runs as {', '.join(map(self.name_of, sorted(self.links.foreign)))}."
+            " Check its address and its volume; all members must be formatted for one cluster"
+        )
 
     def role_changed(self) -> None:
         self._was_ready = self.ready

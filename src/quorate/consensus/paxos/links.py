@@ -107,7 +107,7 @@ class _Link:
         try:
             response = state.feed(data)
         except HandshakeError as error:
-            self._links.warn(connection.peer[0], str(error))
+            self._links.refused(state, connection.peer[0], str(error))
             connection.write(error.response)
             connection.close()
             return b""
@@ -210,6 +210,8 @@ class Links:
         self._eager = eager
         self._keys = keys
         self._process = b""
+        self.foreign: set[int] = set()
+        """The sids that a member of another cluster has claimed since their last connection, without proof."""
         self._rivals: dict[int, dict[bytes, tuple[int, int]]] = {}
         """The processes that claimed a connected member's sid: when each first did, and until when it is refused."""
         self._warnings: dict[tuple[str, str], int] = {}
@@ -329,6 +331,12 @@ class Links:
         self._process = self._process or nonce[: handshake.PROCESS_SIZE]
         return Handshake(self._cluster, self._sid, expected, self._process + nonce[len(self._process) :], self._keys())
 
+    def refused(self, state: Handshake, host: str, message: str) -> None:
+        """Report a failed handshake with ``host``."""
+        if state.foreign in self._addresses and state.foreign not in self._links:
+            self.foreign.add(state.foreign)
+        self.warn(host, message)
+
     def warn(self, host: str, message: str) -> None:
         """Log a problem with a connection to or from ``host``, with a rate limit."""
         now = self.env.now()
@@ -381,6 +389,7 @@ class Links:
             if before.connection is not None:
                 before.connection.abort()
         self._links[sid] = link
+        self.foreign.discard(sid)
         self.receiver.link_up(sid)
 
     def _is_duplicate(self, link: _Link, before: _Link | None) -> bool:
