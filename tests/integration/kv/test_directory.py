@@ -9,29 +9,22 @@ import pytest
 
 from quorate.cli import up_format
 from quorate.cluster.data_dir import DataFolder
-from quorate.consensus.paxos.handshake import no_key
 from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import CorruptionError, UsageError
 from quorate.node.store import config as nodeconfig
 from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
-from quorate.node.store.process import host_settings
 
 
 def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:
     return tuple(PaxosMember(sid, dict.fromkeys(("peer", "client", "http"), f"{host}:{sid}")) for sid in sids)
 
 
-def log(config: KvConfig, *lists: tuple[PaxosMember, ...]) -> directory.Identity:
-    """Leave the directory as a member does whose log has had these lists."""
-    identity = directory.check(config)
-    settings = host_settings(config._replace(moved=identity.moved), no_key)
-    for each in lists:
-        identity = identity.having_logged(each, settings.resolve)
+def log(config: KvConfig) -> None:
+    """Leave the directory as a member does that has a log."""
     Path(config.data_dir, "journal").mkdir(exist_ok=True)
-    Path(config.data_dir, directory.FILE).write_bytes(identity.pack())
-    return identity
+    Path(config.data_dir, directory.FILE).write_bytes(directory.check(config)._replace(has_log=True).pack())
 
 
 @pytest.fixture
@@ -39,7 +32,7 @@ def config(tmp_path: Path) -> KvConfig:
     """Return the settings of a member of a cluster of three that has run."""
     config = KvConfig("my node.toml", 1, str(tmp_path / "new/data"), members(1, 2, 3))
     directory.create(config, joins=False)
-    log(config, config.members)
+    log(config)
     return config
 
 
@@ -47,11 +40,6 @@ def config(tmp_path: Path) -> KvConfig:
     ("edit", "remedy"),
     [
         ({"members": members(1, 2, 3, host="new")}, "`quorate member move 'my node.toml'`"),
-        ({"members": members(1, 2) + members(3, host="new")}, "`quorate member move 'my node.toml'`"),
-        ({"members": members(1, 2, 3, 4)}, "`quorate member add 4 --file 'my node.toml' --peer old:4 --client old:4 "),
-        ({"members": members(1, 2, 3, 4, host="new")}, "Undo the edit"),
-        ({"members": members(1, 2)}, "`quorate member remove 3 --file 'my node.toml'`"),
-        ({"members": members(1)}, "`quorate restore kv 'my node.toml' /"),
         ({"cluster": "other"}, "`quorate restore kv 'my node.toml' /"),
         ({"accept_quorum": 1}, "`quorate restore kv 'my node.toml' /"),
         ({"sid": 2}, "belongs to member 1"),
@@ -62,23 +50,21 @@ def test_edit_is_refused_with_its_command(config: KvConfig, edit: dict[str, obje
         directory.check(config._replace(**edit))  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("sids", [(1, 2, 3), (1, 2, 3, 4), (1, 2, 4), (1, 2)])
-def test_outdated_file_is_only_a_warning(config: KvConfig, sids: tuple[int, ...]) -> None:
-    identity = log(config, members(1, 2, 3, 4), members(1, 2, 4), members(1, 2))
-    config = config._replace(members=members(*sids))
-    assert directory.check(config).directory == identity.directory
-    assert bool(directory.differences(config, identity.logged[-1])) == (sids != (1, 2))
-
-
-def test_moved_addresses_have_priority_until_the_log_has_all_of_them(config: KvConfig) -> None:
-    log(config, members(1, 2), config.members)
-    for step in (directory.check, directory.move):
-        with pytest.raises(UsageError, match="has new addresses, but lacks member 3"):
-            step(config._replace(members=members(1, 2, host="new")))
-    config = config._replace(members=members(1, 2, 3, host="new"))
-    directory.move(config)
-    assert log(config, members(1, 2, host="new") + members(3)).moved
-    assert not log(config, config.members).moved
+@pytest.mark.parametrize(
+    ("listed", "remedy"),
+    [
+        (members(1, 2, 3, 4), "`quorate member add 4 --file 'my node.toml' --peer old:4 --client old:4 "),
+        (members(1, 2), "`quorate member remove 3 --file 'my node.toml'`"),
+        (members(1, 2) + members(3, host="new"), "To move member 3"),
+    ],
+)
+def test_only_the_cluster_judges_the_other_members(
+    config: KvConfig, listed: tuple[PaxosMember, ...], remedy: str
+) -> None:
+    edited = config._replace(members=listed)
+    assert directory.check(edited) == directory.check(config)
+    assert not directory.difference(edited, directory.member_list(listed), edited=True)
+    assert remedy in directory.difference(edited, directory.member_list(config.members), edited=True)
 
 
 @pytest.mark.parametrize("damage", ["no identity", "flipped identity", "no log"])
@@ -110,7 +96,7 @@ def test_up_founds_a_store_only_if_no_member_has_data(tmp_path: Path) -> None:
     founder, joiner = [directory.FILE], [directory.FILE, JOINING]
     assert start() == [founder] * 3
     third = nodeconfig.load(str(tmp_path / "kv/3/node.toml"))
-    log(third, third.members)
+    log(third)
     shutil.rmtree(tmp_path / "kv/1")
     assert start() == [joiner, founder, founder]
     shutil.rmtree(tmp_path / "kv")

@@ -55,6 +55,35 @@ def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> No
         assert store.address(2) in listed.stdout
 
 
+def test_edited_file_is_judged_by_the_cluster(tmp_path: Path) -> None:
+    store = Store(tmp_path, VirtualSystem())
+    with Operator(store) as operator:
+        operator.replay("grow; stop 2; start 2; stop 3; start 3")
+        outdated = store.file(3).read_text()
+        store.stop(2)
+        store.members.remove(4)
+        store.shrink(4)
+        operator.replay("stop 1; stop 2; stop 3")
+        store.file(3).write_text(outdated)
+        operator.replay("start 1; start 2; start 3")
+        assert store.wait(store.green), "member 2 has missed the change, and member 3 has an outdated file"
+        assert store.wait(lambda: "so it is outdated" in store.output(3))
+
+        store.stop(1)
+        store.file(1).write_text(store.file(1).read_text().rpartition("[[kv.members]]")[0])
+        store.start(1)
+        assert store.wait(lambda: "`quorate member remove 3 " in store.output(1))
+        assert not store.green()
+
+        store.stop(1)
+        store.file(1).write_text(store.file(1).read_text().replace(store.address(1, "http"), store.address(1, "other")))
+        store.execute("quorate", "member", "move", store.file(1))
+        store.start(1)
+        assert store.wait(lambda: "has new addresses, but lacks member 3" in store.output(1))
+        assert not store.running(1)
+
+
+@pytest.mark.slow
 def test_zookeeper_reports_the_writes_that_a_late_mount_hides(tmp_path: Path) -> None:
     with Operator(CLUSTERS["zookeeper-standalone"](tmp_path, VirtualSystem())) as operator:
         operator.replay("stop 1; unmount 1 log; start 1; write; repair")

@@ -251,6 +251,13 @@ def test_candidate_without_a_vote_is_not_reported_as_a_leader(monkeypatch: pytes
     assert str(group[2].problem).endswith("Restore a backup")
 
 
+def test_member_that_reaches_no_quorum_names_the_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(monkeypatch, recover="Restore a backup").founded()
+    group.kill(2, 3)
+    group.until(lambda: "waiting for member 2, member 3" in str(group[1].problem))
+    assert str(group[1].problem).endswith("check the network. Restore a backup")
+
+
 def test_leader_without_a_quorum_of_the_others_revokes_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(monkeypatch).founded()
     leader = group.world.leader()

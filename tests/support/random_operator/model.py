@@ -19,7 +19,7 @@ _OFFLINE = re.compile(r"quorate (format|rejoin) |kafka-storage|mv ")
 _GIVES_UP = re.compile(r"quorate rejoin |mv ")
 _FOUNDS = re.compile(r"--new-cluster|--standalone|--initial-controllers")
 _CHANGES_MEMBERS = re.compile(r"quorate member |kafka-metadata-quorum")
-_RECOVER, _UNDO, _CONFLICT = "recover", "Undo the edit", "two histories"
+_RECOVER, _CONFLICT = "recover", "two histories"
 """The remedies that are more than one command."""
 
 
@@ -296,9 +296,7 @@ class Operator:
         return self._last_id
 
     def grow(self) -> None:
-        self._grow(self._new_member())
-
-    def _grow(self, node: int) -> None:
+        node = self._new_member()
         self._started[node] = set(self.acknowledged)
         self.driver.grow(node)
 
@@ -329,7 +327,7 @@ class Operator:
 
     def repair(self) -> None:
         """Mount all volumes, start all members with their current files, and follow the messages until all is green."""
-        driver, added = self.driver, self._added
+        driver = self.driver
         for node in sorted({node for node, _ in self.volumes.unmounted}):
             self.mount(node)
         for node in sorted(self._stale):
@@ -343,11 +341,6 @@ class Operator:
             self._await_green()
         self._check_caught_up()
         self._damaged, self._empty, self._forked, self._edited, self._added = set(), set(), set(), False, []
-        for node in added if _UNDO in done else ():
-            driver.members.append(node)
-            self.volumes.wipe(node)
-            self._grow(node)
-            self._await_green()
         self._check_served(self.acknowledged)
         found = driver.read(driver.members[0], self._written)
         served = self.acknowledged | set(filter(found.get, self._written))
@@ -402,15 +395,10 @@ class Operator:
                 # A restored directory may have the addresses from before a move.
                 elif _CHANGES_MEMBERS.match(command) and (self._edited or (node in mistaken and " move " in command)):
                     advice[node] = command
-            if self._added and _UNDO in text:
-                advice[node] = _UNDO
         return advice
 
     def _follow(self, advice: dict[int, str], *, again: bool) -> list[str]:
         commands = {node: command for node, command in advice.items() if command != _RECOVER}
-        if _UNDO in commands.values():
-            self._undo_edit()
-            return [_UNDO]
         if advice and not commands:
             self._recover()
             return [_RECOVER]
@@ -436,15 +424,6 @@ class Operator:
         root = f"{self.driver.root}/"
         for node in sorted((self._damaged | self._forked) - {self._best}):
             self.driver.run(re.sub(rf"{re.escape(root)}\d+", f"{root}{node}", command))
-
-    def _undo_edit(self) -> None:
-        for node in self.driver.members:
-            self.stop(node)
-        for node in self._added:
-            self.driver.members.remove(node)
-            self._damaged.discard(node)
-        self._added = []
-        self.driver.configure()
 
     def _recover(self) -> None:
         for node in self.driver.members:

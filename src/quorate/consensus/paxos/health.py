@@ -15,4 +15,6 @@ def health_of(host: Host) -> Health:
         MEMBERS: ", ".join(map(host.name_of, sorted(entries.sids))),
     }
     pending = ["a change of the members is not committed yet. Wait for that"] * (entries.members_at > entries.decided)
+    if host.unapplied_edit:
+        pending.append(host.unapplied_edit)
     return Health(host.problem or "", pending, view, internal_errors.repeated())

@@ -213,6 +213,8 @@ class Host(Driver):
         """Called when a member has connected."""
         self.conflicts: dict[int, bool] = {}
         """The connected members with another history, each with whether it may keep running."""
+        self.unapplied_edit = ""
+        """The owner's description of a configured change that the log lacks. It makes the cluster's status red."""
         self._unstored = False
         """True if the decided index is not in the journal yet. It goes with the next write, or at ``_store_at``."""
         self._store_at = NEVER

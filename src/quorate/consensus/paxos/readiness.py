@@ -44,12 +44,14 @@ def _without_quorum(group: Group, name_of: Callable[[int], str], recover: str) -
         reason = "it has no log, and is waiting for the leader of the cluster that it joins. Start the other members"
         return f"{reason}. {recover}" if recover else reason
     lost = peer.without_vote()
-    missing = ", ".join([name_of(sid) for sid in log.sids if sid != settings.sid and not peer.reaches(sid)])
+    absent = [sid for sid in log.sids if sid != settings.sid and not peer.reaches(sid)]
+    missing = ", ".join(map(name_of, absent))
     sentences = [f"there is no quorum, and it is waiting for {missing or 'an election'}"]
     if lost:
         sentences.append(f"A member that has lost its log has no vote: {', '.join(map(name_of, lost))}")
         sentences.append("If a volume is not mounted, mount it")
     sentences.append("Start the missing members, and check the network" if missing else "Check the members' logs")
-    if recover and (lost or (peer.following and _follows_outdated_candidate(group))):
+    too_few = len(log.sids) - len(absent) < max(settings.quorums(len(log.sids)))
+    if recover and (lost or (too_few and log.last) or (peer.following and _follows_outdated_candidate(group))):
         sentences.append(recover)
     return ". ".join(sentences)

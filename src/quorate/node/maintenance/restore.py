@@ -159,7 +159,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     if (
         not in_place
         and directory.has_data(config)
-        and ((identity := directory.read(config)) is None or identity.logged)
+        and ((identity := directory.read(config)) is None or identity.has_log)
     ):
         remedy = f"Run {directory.command(config, 'rejoin kv')}" if len(config.members) > 1 else "Move it away"
         raise UsageError(

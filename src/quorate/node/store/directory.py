@@ -8,7 +8,7 @@ import json
 import os
 import secrets
 import shlex
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -41,22 +41,15 @@ class Identity(NamedTuple):
     """The random id of the directory."""
     accept_quorum: int
     listed: MemberList
-    """The members in the last configuration file that was accepted."""
-    logged: list[MemberList]
-    """The member lists that the log has had, the latest last. They tell an outdated file from an edited one."""
+    """The members in the last configuration file that was accepted. They tell an outdated file from an edited one."""
+    has_log: bool
+    """True once the directory has held a committed entry."""
     moved: bool = False
     """True from ``quorate member move`` until the log has all new addresses. The listed ones come first meanwhile."""
 
     def pack(self) -> bytes:
         text = json.dumps(self._asdict()).encode()
         return b"%b\n%08x\n" % (text, crc32(text))
-
-    def having_logged(self, members: Members, resolve: Callable[[PaxosMember], PaxosMember]) -> "Identity":
-        """Return the identity after the log has taken these members. ``resolve`` is that of ``HostSettings``."""
-        latest = member_list(members)
-        arrived = member_list(map(resolve, members)) == latest
-        logged = [*(earlier for earlier in self.logged if earlier != latest), latest]
-        return self._replace(logged=logged, moved=self.moved and not arrived)
 
 
 def member_list(members: Iterable[PaxosMember]) -> MemberList:
@@ -116,8 +109,7 @@ def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:
     if joins:
         require_others(config)
     listed = member_list(config.members)
-    logged = [listed] if restored else []
-    identity = Identity(config.sid, config.cluster, secrets.token_hex(16), config.accept_quorum, listed, logged)
+    identity = Identity(config.sid, config.cluster, secrets.token_hex(16), config.accept_quorum, listed, restored)
     with _usable(config):
         for missing in [path for path in (*reversed(folder.parents), folder) if not path.exists()]:
             missing.mkdir(0o700 if missing == folder else 0o777, exist_ok=True)
@@ -140,49 +132,63 @@ def move(config: KvConfig) -> None:
     """Accept the addresses in the file. The member must be stopped.
 
     Raises:
-        UsageError: The directory is not this member's or cannot be written, or the file adds or lacks a member.
+        UsageError: The directory is not this member's or cannot be written.
         CorruptionError: The directory is damaged.
     """
-    identity, listed = check_owner(config), member_list(config.members)
-    _check_ids(config, identity, moving=True)
+    identity, listed, own = check_owner(config), member_list(config.members), str(config.sid)
     if listed != identity.listed:
-        _write(config, identity._replace(listed=listed, moved=True))
+        _write(config, identity._replace(listed=identity.listed | {own: listed[own]}, moved=True))
 
 
 def check(config: KvConfig) -> Identity:
-    """Return the identity with the file's members, if the member may start. This changes nothing on disk.
+    """Return the identity, if the member may start. This changes nothing on disk.
+
+    The other members in the file are not checked here, because the cluster may have changed while this one was down.
 
     Raises:
         UsageError: The directory is not formatted, or the file has a change that only a command can make.
         CorruptionError: The directory is damaged.
     """
-    identity, listed = check_owner(config), member_list(config.members)
-    own = str(config.sid)
-    known = [identity.listed, *identity.logged] if identity.logged else [listed]
-    moved = [sid for sid in listed if all(listed[sid] != members.get(sid) for members in known)]
-    if listed[own] != identity.listed[own]:
-        moved = [own]
-    _check_ids(config, identity, moving=bool(moved))
-    if moved:
+    identity, own = check_owner(config), str(config.sid)
+    if member_list(config.members)[own] != identity.listed[own]:
         raise ConfigError(
-            f"kv.members gives member {moved[0]} other addresses than {config.data_dir} has. If the member has"
+            f"kv.members gives member {own} other addresses than {config.data_dir} has. If the member has"
             f" moved, run {command(config, 'member move')}. If this is a copy, and the original will run too, run"
             f" {command(config, 'restore kv', config.data_dir)} to make it another cluster",
             config.file,
         )
-    return identity._replace(listed=listed)
+    return identity
 
 
-def differences(config: KvConfig, logged: MemberList) -> str:
-    """Return a warning if the file does not list these members, and otherwise an empty string."""
+def check_moved(config: KvConfig, logged: Members) -> None:
+    """Raise ConfigError if a moved member would dial a stored address, where the original of a copy may run."""
     listed = member_list(config.members)
-    if listed == logged:
+    for member in logged:
+        if str(member.sid) not in listed:
+            raise ConfigError(
+                f"kv.members has new addresses, but lacks member {member.sid}. List it, with any unused addresses if"
+                f" it was removed. If this directory is an old copy, run {command(config, 'rejoin kv')}",
+                config.file,
+            )
+
+
+def difference(config: KvConfig, current: MemberList, edited: bool) -> str:
+    """Return how the file differs from the cluster's members, with the remedy, or an empty string."""
+    listed = member_list(config.members)
+    ids = sorted((sid for sid in {*listed, *current} if listed.get(sid) != current.get(sid)), key=int)
+    if not ids:
         return ""
-    ids = sorted((sid for sid in {*listed, *logged} if listed.get(sid) != logged.get(sid)), key=int)
-    return (
-        f"{config.file}: kv.members differs from the cluster in member {', '.join(ids)}, so it is outdated."
-        f" Update the file with the output of {command(config, 'member list --file')}"
-    )
+    sid, problem = ids[0], f"{config.file}: kv.members differs from the cluster in member {', '.join(ids)}"
+    update = f"the file with the output of {command(config, 'member list --file')}"
+    if not edited:
+        return f"{problem}, so it is outdated. Update {update}"
+    if sid not in current:
+        change = f"To add member {sid}, start it as a joiner, and run {add_command(config, sid)}"
+    elif sid not in listed:
+        change = f"To remove member {sid}, run {command(config, f'member remove {sid} --file')}"
+    else:
+        change = f"To move member {sid}, start it with these addresses, and follow its message"
+    return f"{problem}, and an edit cannot change the cluster. {change}. Otherwise update {update}, and restart"
 
 
 def check_owner(config: KvConfig) -> Identity:
@@ -214,7 +220,7 @@ def check_owner(config: KvConfig) -> Identity:
                 config.file,
             )
     # Without this, founders whose files were deleted would begin a second cluster.
-    if identity.logged and not has_data(config):
+    if identity.has_log and not has_data(config):
         raise CorruptionError(folder, 0, f"the log is missing. To fetch it again, run {command(config, 'rejoin kv')}")
     return identity
 
@@ -229,32 +235,6 @@ def add_command(config: KvConfig, sid: str) -> str:
     """Return the command that adds a member with the addresses in the file."""
     options = [word for name, address in member_list(config.members)[sid].items() for word in (f"--{name}", address)]
     return command(config, f"member add {sid} --file", *options)
-
-
-def _check_ids(config: KvConfig, identity: Identity, moving: bool) -> None:
-    """Raise ConfigError if the file adds or removes a member, or if ``moving`` and it lacks a current member."""
-    if not identity.logged:
-        return
-    listed, known = member_list(config.members), [identity.listed, *identity.logged]
-    outdated = f"If the running cluster has that change already, run {command(config, 'rejoin kv')}"
-    for sid in sorted({*listed, *identity.logged[-1]}, key=int):
-        if sid in listed and not any(sid in members for members in known):
-            problem = (
-                f"has member {sid}, which the directory does not know. {outdated}. An edit cannot add a member. Undo"
-                f" the edit, start this member, start member {sid} as a joiner, and run {add_command(config, sid)}"
-            )
-        elif sid not in listed and all(sid in members for members in known):
-            problem = (
-                f"lacks member {sid}. {outdated}. An edit cannot remove a member. Undo the edit, start this member,"
-                f" and run {command(config, f'member remove {sid} --file')}. If most members are lost for good,"
-                f" {restore_advice(config)}"
-            )
-        elif sid not in listed and moving:
-            # It would be dialed at its old address, where the original of a copy may run.
-            problem = f"has new addresses, but lacks member {sid}. List it. {outdated}"
-        else:
-            continue
-        raise ConfigError(f"kv.members {problem}", config.file)
 
 
 def _write(config: KvConfig, identity: Identity) -> None:

@@ -100,6 +100,8 @@ class StorePart:
             self._role_changed,
         )
         self.kv_server.health = partial(health_of, self.host)
+        if config.moved:
+            directory.check_moved(config, self.host.group.peer.members)
         self.host.start()
         env.advanced.append(self.kv_server.service.age)
 
@@ -181,20 +183,31 @@ class KvProcess:
         env.report_role(ELECTING)
 
     def _recovery_advice(self) -> str:
-        if not self._identity.logged:
+        if not self._identity.has_log:
             return "If they run, see their status"
         advice = directory.restore_advice(self._config)
         return f"If most members have lost their data for good, and this one has the longest log, {advice}"
 
     def _role_changed(self, role: str) -> None:
-        """Report the role, and record the members of the log in the directory's identity."""
+        """Report the role, and compare the file with the members in the log."""
         self._env.report_role(role)
         host = self._store.host
         assert host is not None
         entries = host.group.peer.acceptor.log
         if not entries.decided or not (chosen := entries.members_of(entries.decided)):
             return
-        identity = self._identity.having_logged(chosen, host.settings.resolve)
+        current = directory.member_list(map(host.settings.resolve, chosen))
+        moved = self._identity.moved and current != directory.member_list(chosen)
+        identity = self._identity._replace(has_log=True, moved=moved)
+        if host.ready:
+            listed = directory.member_list(self._config.members)
+            if listed == current:
+                identity = identity._replace(listed=listed)
+            edited = listed != identity.listed
+            before, self._warning = self._warning, directory.difference(self._config, current, edited)
+            host.unapplied_edit = self._warning if edited else ""
+            if self._warning not in ("", before):
+                log.warning("%s", self._warning)
         if identity != self._identity:
             self._identity, new = identity, directory.FILE + atomic_write.NEW
             host.settings.recover = self._recovery_advice()
@@ -202,10 +215,6 @@ class KvProcess:
                 [Remove(new), Write(new, 0, [identity.pack()]), Sync(new), Rename(new, directory.FILE), Sync("")],
                 self._written,
             )
-        if host.ready and not identity.moved:
-            before, self._warning = self._warning, directory.differences(self._config, identity.logged[-1])
-            if self._warning not in ("", before):
-                log.warning("%s", self._warning)
 
     def _written(self, error: StorageError | None) -> None:
         if error is not None:
