@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from quorate.cluster.data_dir import DataFolder
-from quorate.cluster.services import HOST, SERVICES
+from quorate.cluster.services import SERVICES
 from quorate.errors import QuorateError
 
 
@@ -43,16 +43,11 @@ def _prepare_kafka(file: str, files: Sequence[str]) -> None:
     """Format a deleted member as a joiner. If no member has the metadata of a cluster, format all as founders."""
     if os.path.exists(os.path.join(os.path.dirname(file), "data", "meta.properties")):
         return
-    from quorate.common import properties
-    from quorate.common.settings import IgnoredSettings, from_properties
-    from quorate.kafka.config import parser
     from quorate.kafka.storage_format import FormatPlan
     from quorate.node.kafka import directories
+    from quorate.node.maintenance import format_kafka
 
-    configs = {
-        each: parser.build(from_properties(properties.read(each), each), each, HOST, {}, IgnoredSettings())
-        for each in files
-    }
+    configs = {each: format_kafka.load(each) for each in files}
     members = [*map(directories.survey, configs.values())]
     cluster_id = max(member.cluster_id for member in members) or directories.new_cluster_id()
     joins = any(member.has_metadata for member in members)

@@ -15,11 +15,15 @@ from tests.integration.kafka.cluster_helpers import configure
 from tests.integration.kafka.test_deletion_safety import RECORDS, create, read, startup_error
 from tests.support.kafka import CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Node
 
+from quorate.cli import up_format
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool import server
+from quorate.cluster.data_dir import DataFolder
+from quorate.cluster.services.table import ClusterOptions
 from quorate.common.settings import IgnoredSettings
 from quorate.consensus.paxos.host import JOINING
 from quorate.errors import UsageError
+from quorate.kafka.quorum.member import FOLDER
 from quorate.node.kafka import directories
 from quorate.node.maintenance import rejoin
 from quorate.node.maintenance.format_kafka import format_kafka, load
@@ -173,3 +177,34 @@ def test_variables_format_as_their_image_does(
     shutil.rmtree(tmp_path / "second")
     source.format(config)
     assert (tmp_path / "second").exists() == formats_rest
+
+
+def test_up_founds_a_cluster_only_if_no_member_has_metadata(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PARTITIONS", "2")
+    settings = {
+        "config.providers": "env",
+        "config.providers.env.class": "org.apache.kafka.common.config.provider.EnvVarConfigProvider",
+        "num.partitions": "${env:PARTITIONS}",
+    }
+
+    def start() -> tuple[str, list[bool]]:
+        """Return the cluster id, and whether each member is a joiner."""
+        folder = DataFolder(str(tmp_path), ClusterOptions(settings={"kafka": settings}))
+        folder.choose_ports(3, None)
+        folder.write(["kafka"])
+        for number in (1, 2, 3):
+            up_format.prepare(folder, "kafka", number)
+        os.close(folder.lock)
+        (cluster,) = {directories.survey(load(str(member / "server.properties"))).cluster_id for member in members}
+        return cluster, [any(member.rglob(JOINING)) for member in members]
+
+    members = [tmp_path / f"kafka/{number}" for number in (1, 2, 3)]
+    first, joiners = start()
+    assert (bool(first), joiners) == (True, [False] * 3)
+    (members[2] / "data" / FOLDER / "journal").mkdir(parents=True)
+    for member in members[:2]:
+        shutil.rmtree(member)
+    assert start() == (first, [True, True, False])
+    shutil.rmtree(tmp_path / "kafka")
+    second, joiners = start()
+    assert (second in ("", first), joiners) == (False, [False] * 3)
