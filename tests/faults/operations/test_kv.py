@@ -79,6 +79,9 @@ def empty_on_two_while_one_runs(store: OperatedStore) -> None:
     assert all(map(store.starts, REPLICAS))
     wait_until(lambda: store.logged(3, "quorate restore"), TIMEOUT, "the survivor names the remedy")
     assert [*map(store.health, REPLICAS)] == [503] * 3
+    status = [sys.executable, "-m", "quorate", "status", store.cluster.client_address(3)]
+    table = subprocess.run(status, capture_output=True, text=True, timeout=TIMEOUT).stdout
+    assert re.search(r"not serving +[1-9]", table), "the runbook chooses the survivor by this number"
     store.kill_all()
     for replica in (1, 2):
         arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.folder(3)}/data"]

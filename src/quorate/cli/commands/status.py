@@ -193,11 +193,11 @@ class _Member:
             "serving": verdict.states[self.shown] == SERVING,
             "role": self.role or None,
             "problem": ("; ".join(problems) or None) if self.found else self.row(verdict)[0],
-            "details": _details(self.service.columns, self.found[1:]) if self.role else {},
+            "details": _details(self.service.columns, self.found[1:]) if self.found else {},
         }
 
     def row(self, verdict: Verdict) -> tuple[str, ...]:
-        if self.role:
+        if self.found:
             return verdict.label(self.shown, self.role), *self.found[1:]
         state = verdict.states[self.shown]
         return f"{state} ({self.reason})" if state == UNREACHABLE else state, *["-"] * len(self.service.columns)
