@@ -149,11 +149,6 @@ def test_member_receives_only_its_own_probes(
     assert sorted(requests) == [b"mntr", b"srvr"]
 
 
-@pytest.mark.parametrize(("port", "service"), [(9093, "kafka"), (29092, "kafka"), (26380, "sentinel"), (6379, "redis")])
-def test_customary_port_selects_the_first_probe(port: int, service: str) -> None:
-    assert [member.service.name for member in status._parse_members([f"a:{port}"])] == [service]
-
-
 def test_identified_member_is_not_probed_for_other_services(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

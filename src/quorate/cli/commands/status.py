@@ -146,7 +146,7 @@ class _Member:
         self.kinds = kinds
         self.probes = [(service, index) for service in kinds for index in range(len(service.probes))]
         usual = [kind.probes[index].default_port for kind, index in self.probes]
-        expected = port if port in usual else next((at for at in usual if _resembles(port, at)), usual[0])
+        expected = port if port in usual else usual[0]
         self.likely = [pair for pair, at in zip(self.probes, usual, strict=True) if at == expected]
         """The probes to try first: initially those whose default port matches, later those that got a response."""
         self.forget()
@@ -201,11 +201,6 @@ class _Member:
             return verdict.label(self.shown, self.role), *self.found[1:]
         state = verdict.states[self.shown]
         return f"{state} ({self.reason})" if state == UNREACHABLE else state, *["-"] * len(self.service.columns)
-
-
-def _resembles(port: int, default: int) -> bool:
-    """Return whether a port is a customary variant of a default one, as 9094 and 29092 are of 9092."""
-    return any(0 <= port - prefix - default < 10 for prefix in (0, 10_000, 20_000))
 
 
 def _details(columns: Sequence[str], cells: Sequence[str]) -> dict[str, object]:
