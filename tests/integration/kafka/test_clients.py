@@ -123,6 +123,7 @@ def test_librdkafka_consumer_group(cluster: Cluster, admin: AdminClient) -> None
         two.close()
 
 
+@pytest.mark.slow
 def test_kafka_python_and_aiokafka_share_a_group(cluster: Cluster, admin: AdminClient) -> None:
     """One member from each library joins the same group."""
     topic = create_topic(cluster, admin, "mixed", 2)

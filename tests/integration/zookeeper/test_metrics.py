@@ -132,6 +132,7 @@ def test_workload_updates_metrics(served: Served) -> None:
         assert int(shown["max_client_response_size"]) < 1000
 
 
+@pytest.mark.slow
 def test_times_are_milliseconds(served: Served) -> None:
     """No step can take longer than the whole run, and disk operations take more than zero time."""
     for member in served.ensemble.members:

@@ -67,6 +67,7 @@ def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
                 assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
 
 
+@pytest.mark.slow
 def test_missing_log_directory_is_not_created_without_autocreate(tmp_path: Path) -> None:
     """The directory may be an unmounted volume. A member without its log would vote as if it had lost nothing."""
     folder = tmp_path / "volume"

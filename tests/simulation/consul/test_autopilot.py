@@ -218,6 +218,7 @@ def test_a_copy_stops_when_it_finds_its_original_late() -> None:
     cluster.assert_nothing_is_lost(cluster.servers[:3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_moved_server_outlasts_its_own_copy_at_its_previous_address(seed: int) -> None:
     cluster = VirtualCluster(seed, 3, 1)

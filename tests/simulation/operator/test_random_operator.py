@@ -40,6 +40,7 @@ def test_status_is_red_until_a_replaced_disk_has_the_data(tmp_path: Path) -> Non
     replay("store", "wipe 1; repair", tmp_path)
 
 
+@pytest.mark.slow
 def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:
@@ -55,6 +56,7 @@ def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> No
         assert store.address(2) in listed.stdout
 
 
+@pytest.mark.slow
 def test_edited_file_is_judged_by_the_cluster(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:

@@ -141,6 +141,7 @@ def test_one_voter_grows_to_three(order: list[tuple[int, ...]], snapshots: bool)
     nodes.assert_settles(THREE)
 
 
+@pytest.mark.slow
 def test_rolling_restarts_grow_and_shrink_without_flapping(caplog: pytest.LogCaptureFixture) -> None:
     nodes = Edited(THREE, snapshots=True)
     caplog.set_level("INFO", "quorate.kafka.quorum.voter_changes")
@@ -198,6 +199,7 @@ def test_static_quorum_is_changed_only_by_files() -> None:
     assert nodes.add(4, directory(4)) == nodes.remove(3, bytes(16)) == ErrorCode.UNSUPPORTED_VERSION
 
 
+@pytest.mark.slow
 def test_quorum_becomes_dynamic_and_static_again() -> None:
     nodes = Edited(THREE)
     nodes.dynamic = True
@@ -217,6 +219,7 @@ def test_quorum_becomes_dynamic_and_static_again() -> None:
 # ---- dynamic quorums
 
 
+@pytest.mark.slow
 def test_observer_serves_and_is_added_and_removed() -> None:
     nodes = Edited(THREE, dynamic=True)
     assert [row["replica_directory_id"] for row in nodes.describe()["current_voters"]] == [*map(directory, THREE)]
@@ -253,6 +256,7 @@ def test_controller_without_initial_voters_founds_nothing() -> None:
     assert not nodes.ready
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
 def test_replaced_disks_are_admitted(dynamic: bool) -> None:
     nodes = Edited(THREE, dynamic=dynamic, snapshots=True)
@@ -282,6 +286,7 @@ def test_only_a_static_quorum_recovers_from_the_loss_of_most_disks(dynamic: bool
 # ---- addresses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dynamic", [False, True], ids=["static", "dynamic"])
 @pytest.mark.parametrize("steps", [[(1,), (2,), (3,)], [THREE]], ids=["rolling", "together"])
 def test_controllers_move_and_the_broker_follows(steps: list[tuple[int, ...]], dynamic: bool) -> None:
