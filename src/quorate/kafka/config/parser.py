@@ -43,7 +43,13 @@ def overrides(options: Iterable[str]) -> list[Setting]:
 
 
 def build(
-    found: Iterable[Setting], file: str, hostname: str, environ: Mapping[str, str], ignored: IgnoredSettings
+    found: Iterable[Setting],
+    file: str,
+    hostname: str,
+    environ: Mapping[str, str],
+    ignored: IgnoredSettings,
+    *,
+    serves: bool = True,
 ) -> ServerConfig:
     """Validate a node's settings and return its configuration.
 
@@ -53,6 +59,8 @@ def build(
         hostname: The host to advertise for listeners that name none.
         environ: The environment variables, for config providers and ``KAFKA_OPTS``.
         ignored: Receives the settings that have no effect.
+        serves: False for a command that only works on the directories. Like Kafka's storage tool, it needs no
+            credentials, which may be in the server's environment alone.
 
     Raises:
         ConfigError: The configuration is invalid.
@@ -99,7 +107,8 @@ def build(
             metrics=_metrics(settings),
             trust_batch_headers=_validation(settings) == "headers",
         )
-        security_checks.check(config, settings.found.values(), environ, ignored)
+        if serves:
+            security_checks.check(config, settings.found.values(), environ, ignored)
         config.warnings = list(ignored.warnings)
     except ConfigError as error:
         raise settings.locate(error) from None

@@ -21,9 +21,9 @@ def load(file: str | None, overrides: Sequence[str] = ()) -> ServerConfig:
     ignored, added = IgnoredSettings(False), parser.overrides([*overrides])
     if file is None:
         image = variables.read(os.environ, added, ignored)
-        return parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
+        return parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored, serves=False)
     settings = [*from_properties(properties.read(file), file), *added]
-    return parser.build(settings, file, socket.gethostname(), os.environ, ignored)
+    return parser.build(settings, file, socket.gethostname(), os.environ, ignored, serves=False)
 
 
 def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
