@@ -27,6 +27,7 @@ GROUPS, TRANSACTIONS, CLIENTS, METADATA = (
 CLIENT_RECORDS = (
     "ConsumerProtocol",
     "EndTxnMarker",
+    "KRaftVersion",
     "Snapshot",
     "Voters",
 )

@@ -84,6 +84,8 @@ def test_broker_needs_no_key_to_connect_to_its_controller(tmp_path: Path) -> Non
 def test_wrong_key_password_names_the_line_and_changes_nothing(tmp_path: Path) -> None:
     settings = {**inline(Holder(trustme.CA(), tmp_path, "node"), None), "ssl.key.password": "wrong"}
     (node,) = Cluster(OURS, tmp_path, 1, settings).nodes
+    node.format()
+    formatted = sorted(node.folder.rglob("*"))
     node.start()
     try:
         wait_until(lambda: not node.process.alive, TIMEOUT_S, "the node exits")
@@ -91,7 +93,7 @@ def test_wrong_key_password_names_the_line_and_changes_nothing(tmp_path: Path) -
         node.kill()
     line = [text.partition("=")[0] for text in node.config.read_text().splitlines()].index("ssl.keystore.key") + 1
     assert f"{node.config}:{line}: ssl.keystore.key: the password of the key is missing or wrong" in node.log()
-    assert not list(node.folder.iterdir())
+    assert sorted(node.folder.rglob("*")) == formatted
 
 
 @pytest.mark.setting("sasl.oauthbearer.jwks.endpoint.refresh.ms")
