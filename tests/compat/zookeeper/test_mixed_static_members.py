@@ -104,7 +104,7 @@ def test_committed_reconfig_stops_quorate_members_until_reconfigured(tmp_path: P
         with RawClient(three.host, three.client_port) as client:
             assert client.call(Op.RECONFIG, Change(joining=server_line(observer)).body)[-1].err != 0, "no quorum"
             assert client.call(Op.RECONFIG, Change(leaving="1").body)[-1].err == 0
-        assert_stops(observer, 1, "has a reconfig", "voters 2, 3 (")  # by INFORMANDACTIVATE
+        assert_stops(observer, 1, "a reconfig", "voters 2, 3 (")  # by INFORMANDACTIVATE, unless a vote arrives first
         for member in (voter, observer):
             member.start()
             assert_stops(member, 1, "has voters 2, 3 (", "after a reconfig")  # by a vote
