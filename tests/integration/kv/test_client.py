@@ -518,7 +518,8 @@ def test_removal_that_would_lose_quorum_is_rejected(tmp_path: Path) -> None:
         for sid in "12":
             status, _, err = quorate(cluster, "member", "remove", sid)
             assert status == 1
-            assert "would have no quorum, because there is no connection with [3]," in err
+            assert "would have no quorum, because there is no connection with [3], or they are still catching up" in err
+            assert ": start or remove these first" in err
         assert kv.put("after", b"") == 1
         assert quorate(cluster, "member", "remove", "3")[0] == 0
         assert kv.put("after", b"") == 2

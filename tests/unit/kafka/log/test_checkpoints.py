@@ -114,8 +114,8 @@ def test_no_file_is_truncated_before_its_recovery_point_is_lowered(seed: int, mo
     assert {(log.end_offset, log.last_epoch, log.damaged) for log in kept} == {(1, 1, False)}
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_crash_while_logs_skip_ahead_is_no_loss(seed: int) -> None:
+@pytest.mark.parametrize(("seed", "ends"), [(1, {7}), (2, {3, 7}), (3, {3, 7})])
+def test_crash_while_logs_skip_ahead_is_no_loss(seed: int, ends: set[int]) -> None:
     """The shared checkpoint is written before the files of most of these logs have changed."""
     bench, logs = synced_logs(seed)
     for log in logs:
@@ -124,4 +124,4 @@ def test_crash_while_logs_skip_ahead_is_no_loss(seed: int) -> None:
         bench.scheduler.step()
     bench.crash()
     bench.start()
-    assert {(log.end_offset, log.damaged) for log in bench.directory.logs.values()} <= {(3, False), (7, False)}
+    assert {(log.end_offset, log.damaged) for log in bench.directory.logs.values()} == {(end, False) for end in ends}
