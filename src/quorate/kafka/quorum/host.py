@@ -126,7 +126,7 @@ class ControllerHost(Host):
     def dialled(self) -> dict[int, Address]:
         stored = super().dialled()
         addresses = {sid: address for sid, address in stored.items() if address not in self._original}
-        # The link to a controller that is no longer listed would be closed, although it stays as an observer.
+        # Include the connected controllers, so that a removed voter keeps its link as an observer.
         connected = {sid_of(node): address_of(member) for node, member in self.connected().items()}
         if not self._config.is_dynamic_controller:
             return addresses | connected | {sid_of(node): address for node, address in self._config.voters.items()}
