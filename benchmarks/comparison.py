@@ -1,6 +1,7 @@
 """Compares both builds of Quorate with an original in one run: the options, the order of measurement, and the tables.
 
-A benchmark consists of parts. Each part yields samples, and has one section in the documentation.
+A benchmark consists of parts. Each part yields samples, and has one section in the documentation. A benchmark without
+an original compares the default build with that of another checkout.
 """
 
 import argparse
@@ -51,7 +52,7 @@ class Sample(NamedTuple):
 class Part(NamedTuple):
     """How a part's section is presented. ``original`` is the column heading, and ``x`` the axis label of a plot."""
 
-    original: str
+    original: str = ""
     x: str = ""
 
 
@@ -59,15 +60,20 @@ Parts = Mapping[str, tuple[Callable[[_Context], Iterable[Sample]], Part]]
 """The function and the presentation of each part, by name."""
 
 
-def options(name: str, description: str | None, parts: Iterable[str], seconds: float) -> argparse.ArgumentParser:
-    """Return a parser with the options that all comparisons have."""
+def options(
+    name: str, description: str | None, parts: Iterable[str], seconds: float, *, original: bool = True
+) -> argparse.ArgumentParser:
+    """Return a parser with the options that all comparisons have. With ``seconds=0``, no load has a duration."""
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{name}", description=description)
-    kinds = [*BUILDS, ORIGINAL]
+    kinds = [*BUILDS, ORIGINAL] if original else [DEFAULT]
+    parser.set_defaults(kinds=kinds, seconds=seconds)
     parser.add_argument("--parts", nargs="+", choices=list(parts), default=list(parts), help="default: all")
-    parser.add_argument("--kinds", nargs="+", choices=kinds, default=kinds, help="the servers (default: all)")
-    parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measure another checkout, never published")
+    if original:
+        parser.add_argument("--kinds", nargs="+", choices=kinds, help="the servers (default: all)")
+    parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measure another checkout")
     parser.add_argument("--rounds", type=int, default=3, help="rounds per server and load (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=seconds, help="duration of a load (default: %(default)s)")
+    if seconds:
+        parser.add_argument("--seconds", type=float, help="duration of a load (default: %(default)s)")
     parser.add_argument("--quick", action="store_true", help="only check that the benchmark works")
     return parser
 
@@ -76,13 +82,16 @@ class Comparison:
     """One run of a benchmark. The constructor parses the command line, and checks that the builds are current."""
 
     def __init__(self, parser: argparse.ArgumentParser) -> None:
-        self.arguments = arguments = report.parse(parser)
+        self._has_original = ORIGINAL in parser.get_default("kinds")
+        self.arguments = arguments = report.parse(parser, plots=self._has_original)
         self.quick: bool = arguments.quick
         self.rounds: int = 1 if self.quick else arguments.rounds
         self.seconds: float = 0.3 if self.quick else arguments.seconds
         self.kinds: list[str] = [*arguments.kinds, *[BASELINE] * bool(arguments.baseline)]
         self.ours = [kind for kind in self.kinds if kind != ORIGINAL]
-        if arguments.write and not {*BUILDS, ORIGINAL} <= set(self.kinds):
+        if arguments.write and not self._has_original and not arguments.baseline:
+            parser.error("--write needs --baseline: the page compares this checkout with an earlier one")
+        if arguments.write and set(parser.get_default("kinds")) - set(self.kinds):
             parser.error("--write cannot be combined with --kinds: a page shows both builds and the original")
         for kind in self.ours:
             if problem := self._prepare(kind):
@@ -143,7 +152,8 @@ class Comparison:
         Returns:
             The exit status.
         """
-        machine = f"{report.machine()}; medians of up to {self.rounds} rounds, {self.seconds:g} s per load."
+        duration = f", {self.seconds:g} s per load" if self.arguments.seconds else ""
+        machine = f"{report.machine()}; medians of up to {self.rounds} rounds{duration}."
         failed = []
         for name, (measure, part) in parts.items():
             if name not in self.arguments.parts:
@@ -160,11 +170,17 @@ class Comparison:
             print(f"benchmarks.{page}: these parts failed: {', '.join(failed)}", file=sys.stderr)
         return int(bool(failed))
 
+    def _baseline_name(self) -> str:
+        command = ["git", "-C", str(self.arguments.baseline or ROOT), "rev-parse", "--short=8", "HEAD"]
+        commit = subprocess.run(command, check=False, capture_output=True, text=True).stdout.strip()
+        return f"commit {commit}" if commit else BASELINE
+
     def _report(self, section: str, part: Part, samples: Sequence[Sample], footer: str) -> None:
-        text = f"{tables(samples, ORIGINAL, part.original)}\n\n{footer}"
+        reference = (ORIGINAL, part.original) if self._has_original else (BASELINE, self._baseline_name())
+        text = f"{tables(samples, *reference)}\n\n{footer}"
         print(f"## {section}\n\n{text}\n", flush=True)
-        if BASELINE in self.kinds:
-            print(f"{tables(samples, BASELINE, BASELINE)}\n", flush=True)
+        if self._has_original and BASELINE in self.kinds:
+            print(f"{tables(samples, BASELINE, self._baseline_name())}\n", flush=True)
         if self.arguments.write:
             lines = {DEFAULT: "default build", FULL: "full build", ORIGINAL: part.original}
             points = [

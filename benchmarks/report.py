@@ -46,11 +46,11 @@ def machine(*programs: str) -> str:
     return f"{', '.join([*parts, *programs])}; load average {os.getloadavg()[0]:.1f} when the run began"
 
 
-def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
-    """Add ``--write`` and parse the command line. Fail before measuring if the plot could not be drawn."""
+def parse(parser: argparse.ArgumentParser, *, plots: bool = True) -> argparse.Namespace:
+    """Add ``--write`` and parse the command line. Fail before measuring if ``plots`` could not be drawn."""
     parser.add_argument("--write", action="store_true", help="write the results to the page in docs/benchmarks/")
     arguments = parser.parse_args()
-    if arguments.write and find_spec("matplotlib") is None:
+    if plots and arguments.write and find_spec("matplotlib") is None:
         parser.error("--write needs matplotlib for its plots: run `make bench-deps`")
     return arguments
 
