@@ -56,7 +56,9 @@ def check_separate(running: Running, title: str, member: psutil.Process) -> None
     (lock,) = shared - {os.devnull, log, "anon_inode:[eventpoll]"}
     assert Path(lock).is_relative_to(running.folder)
     assert os.getpgid(member.pid) == member.pid
-    assert "SigBlk:\t0000000000000000" in Path(f"/proc/{member.pid}/status").read_text()
+    # The C library blocks all signals for a moment while it starts a thread.
+    status = Path(f"/proc/{member.pid}/status")
+    wait_until(lambda: "SigBlk:\t0000000000000000" in status.read_text(), TIMEOUT_S, f"{title} blocks no signal")
 
 
 def test_members_have_their_own_names_logs_and_descriptors(running: Running) -> None:
