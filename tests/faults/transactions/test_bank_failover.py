@@ -347,10 +347,11 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
     database: Any = ledgers.database
-    primary = database.server
+    primary, cancelled = database.server, threading.Event()
 
     def fail_over(when: str, point: str) -> None:
         if (when, point) == ("before", "failing: read, durably") and database.server is primary:
+            assert cancelled.wait(120.0)  # The primary must first answer the query that cancelled the wait.
             database.fail_over()
 
     database.query("create schema quorate authorization app")
@@ -364,6 +365,7 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
             database.cut()
             committing = threads.submit(tx.commit)
             until(database.cancel_waits, "the commit waits for the standby", 120.0)
+            cancelled.set()
             error = committing.exception()
     assert database.server is not primary
     assert (type(error), ledgers.entries()) == (AbortedError, (set(), set()))
