@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import aiokafka
 import confluent_kafka
 import kafka
+from tests.support.processes import wait_until
 
 TIMEOUT_S = 60
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -78,8 +79,11 @@ def _kafka_python_write(bootstrap: str, topic: str, codec: str, records: Sequenc
 
 
 def _kafka_python_read(bootstrap: str, topic: str, count: int) -> list[Record]:
-    consumer = kafka.KafkaConsumer(topic, bootstrap_servers=bootstrap, auto_offset_reset="earliest")
+    timeout = {"consumer_timeout_ms": TIMEOUT_S * 1000}
+    consumer = kafka.KafkaConsumer(bootstrap_servers=bootstrap, auto_offset_reset="earliest", **timeout)
     try:
+        wait_until(lambda: bool(consumer.partitions_for_topic(topic)), TIMEOUT_S, f"kafka-python knows {topic}")
+        consumer.assign([kafka.TopicPartition(topic, partition) for partition in consumer.partitions_for_topic(topic)])
         return [(found.key, found.value, dict(found.headers)) for _, found in zip(range(count), consumer, strict=False)]
     finally:
         consumer.close()
