@@ -3,11 +3,13 @@
 import tracemalloc
 from collections.abc import Iterator
 from itertools import pairwise
+from random import Random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
+from tests.unit.kv.intents import prepare
 from tests.unit.kv.machines import commit, restored
 from tests.unit.kv.test_watches import Reader, put
 
@@ -99,6 +101,59 @@ def test_history_is_not_searched_from_one_end() -> None:
     assert next(store.changes_after(Revision(15_000))).modified == 15_001
     assert store.at(b"k0", Revision(1)) is not None
     assert reads < 50
+
+
+def test_last_change_of_a_range_costs_the_shorter_of_its_keys_and_the_newer_changes() -> None:
+    compared = 0
+
+    class Start(bytes):
+        def __le__(self, other: bytes) -> bool:
+            nonlocal compared
+            compared += 1
+            return bytes(self) <= other
+
+    store = MvccStore()
+    for number in range(1005):
+        put(store, b"a%d" % number if number < 5 else b"b%d" % number)
+    put(store, b"c")
+    assert store.last_change(Start(b"a"), b"b", 1) == 5
+    assert store.last_change(Start(b"b"), b"c", 1) == 1005
+    assert store.changed_after(Start(b"x"), b"y", 0) is None
+    assert compared < 15
+
+
+def test_prepare_of_a_range_does_not_visit_the_leases() -> None:
+    class Leases(dict[int, StoredLease]):
+        values = None  # type: ignore[assignment]
+
+    machine = KvStateMachine()
+    machine.leases = Leases({1: StoredLease(1, 0, 0, 0, b"", 1)})
+    read = commands.Condition(commands.UNCHANGED, b"a", 0, b"b")
+    assert prepare(machine, b"t1", [read], [commands.Write(commands.PUT, b"x")]).status == commands.OK
+
+
+def test_last_change_of_a_range_survives_deletions_compactions_and_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mvcc, "_RECLAIM_CHANGES", 2)
+    machine, random = KvStateMachine(), Random(1)
+    keys = [b"%d" % number for number in range(10)]
+    changes: list[StoredItem] = []
+    for _ in range(150):
+        before = machine.store.revision
+        # Most writes go to the last keys, so that the changes of the others are old.
+        written = random.sample(random.choice((keys, keys[7:], keys[7:], keys[7:])), 3)
+        writes = [commands.Write(random.choice((commands.PUT, commands.DELETE)), key) for key in written]
+        machine.apply(commit([], writes))
+        changes += machine.store.changes_after(before)
+        if random.random() < 0.1:
+            machine.store.compact(machine.store.revision - 10)
+        for store in (machine.store, restored(*snapshot(machine)).store):
+            for _ in range(10):
+                (start, end), after = sorted(random.sample(keys, 2)), random.randint(0, store.revision)
+                lowest = max(after, store.compacted)
+                found = [(one.modified, one.key) for one in changes if start <= one.key < end and one.modified > lowest]
+                item = store.changed_after(start, end, after)
+                assert (item and (item.modified, item.key)) == max(found, default=None)
+                assert store.last_change(start, end, after) == max(found, default=(lowest,))[0]
 
 
 def test_service_finishes_catch_up_and_compaction_in_the_background() -> None:

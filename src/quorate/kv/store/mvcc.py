@@ -205,15 +205,25 @@ class MvccStore:
     def changed_after(self, start: bytes, end: bytes, revision: int) -> StoredItem | None:
         """Return the latest change or deletion in the range after ``revision``, or None.
 
-        Compacted changes are ignored.
+        Compacted changes are ignored. The search goes through the recent changes and through the range's keys in
+        turns, so its cost is that of the shorter list.
         """
         # Members reclaim compacted changes at different times, but all must get the same result.
         revision = max(revision, self.compacted)
+        keys = self.keys(start, end)
+        latest: StoredItem | None = None
         for item in reversed(self._changes):
             if item.modified <= revision:
-                return None
+                break
             if start <= item.key and (not end or item.key < end):
                 return item
+            key = next(keys, None)
+            if key is None:
+                return latest
+            last = self.current.get(key) or self._history[key][-1]
+            # Of the changes of one revision, that of the greatest key is the latest.
+            if last.modified > revision and (latest is None or last.modified >= latest.modified):
+                latest = last
         return None
 
     def last_change(self, start: bytes, end: bytes, lowest: int) -> int:
@@ -221,13 +231,8 @@ class MvccStore:
 
         The result is at least ``lowest``. It is also at least ``compacted``, because compaction drops tombstones.
         """
-        lowest = max(lowest, self.compacted)
-        for item in reversed(self._changes):
-            if item.modified <= lowest:
-                break
-            if start <= item.key and (not end or item.key < end):
-                return item.modified
-        return lowest
+        item = self.changed_after(start, end, lowest)
+        return max(lowest, self.compacted) if item is None else item.modified
 
     def absent_since(self, key: bytes) -> int:
         """Return the revision that deleted a key which does not exist now, or ``compacted`` if that is later."""

@@ -422,17 +422,12 @@ class KvStateMachine:
     def _leased(self, intent: Intent) -> bool:
         """Return True if a lease may change one of the intent's keys. A lease can end at any time, despite locks."""
         current = self.store.current
-        for key in [*intent.shared, *[write.key for write in intent.writes]]:
+        in_ranges = [key for start, end in intent.ranges if self.leases for key in self.store.keys(start, end)]
+        for key in [*intent.shared, *[write.key for write in intent.writes], *in_ranges]:
             item = current.get(key)
             if item is not None and (item.lease or item.holder):
                 return True
-        return any(
-            start <= key and (not end or key < end)
-            for start, end in intent.ranges
-            for lease in self.leases.values()
-            for keys in (lease.keys, lease.locks)
-            for key in keys
-        )
+        return False
 
     def outcome(self, id_: bytes) -> tuple[int, int]:
         """Return an intent's state and its commit revision."""
