@@ -1,18 +1,17 @@
 """The catalog by application, as Eureka clients fetch it: in full, or as a delta with a hash code of the whole.
 
 Like Eureka's ``ResponseCache``, it builds each response once for all clients until the next change. An instance is
-encoded once while it is unchanged.
+encoded once while it is unchanged, and so is each block of the two large lists (``listing``).
 """
 
 import json
-import zlib
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
 from quorate.eureka.instance_info import (
-    ADDED,
     DELETED,
     MODIFIED,
     address_of,
@@ -20,6 +19,7 @@ from quorate.eureka.instance_info import (
     compact,
     instance_info,
 )
+from quorate.eureka.listing import JSON, Encoding, Format, Listing, Position, application_body, applications_body
 from quorate.eureka.statuses import DOWN, SOURCE, status
 from quorate.eureka.xml_codec import element
 from quorate.net.backlog import Backlog
@@ -27,75 +27,51 @@ from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import CRITICAL, UP, Instance, Key, Node
 from quorate.registry.timings import DELTA_RETENTION
 
-JSON: Final = "application/json"
-XML: Final = "application/xml"
-_ENCODE_BATCH_SIZE: Final = 20
-_GZIP_CHUNK_SIZE: Final = 64 << 10
-"""The number of bytes that are compressed in one time slice."""
+_DROP_BATCH_SIZE: Final = 500
+"""The number of old changes that are dropped in one time slice."""
 _FULL_VERSION: Final = 1
 _PARTIAL_VERSION: Final = -1
 
 
 BodyCallback = Callable[[bytes], None]
-Encoding = Generator[None, None, bytes]
-"""A generator that yields between time slices and returns a response body."""
-
-
-class Format(NamedTuple):
-    """The format of a response: its media type, and whether it is compact or compressed."""
-
-    type: str
-    compact: bool = False
-    gzip: bool = False
-    """True for gzip compression."""
 
 
 class _EncodedInstance:
-    """The cached encodings of an instance, valid while the instance and its node are unchanged."""
+    """An instance as a list shows it, with its cached encodings. An empty ``action`` is the one in the record."""
 
-    def __init__(self, instance: Instance, node: Node) -> None:
+    def __init__(self, instance: Instance, node: Node, action: str = "", evicted_ms: int = 0) -> None:
         self.instance = instance
         self.node = node
+        self.app = app_name(instance.service)
         # If a node is critical, its instances are down.
         lost = node.health == CRITICAL
         found = status(instance)
         self.status = DOWN if lost and found == UP else found
-        self.json = ""
-        self.xml = ""
+        self._action = action
+        self._evicted_ms = evicted_ms
+        self._texts: dict[tuple[str, bool], str] = {}
 
-    def fields(self, action: str = "") -> dict[str, Any]:
+    def fields(self) -> dict[str, Any]:
         """Return the instance's ``InstanceInfo`` fields."""
-        fields = instance_info(self.instance, self.node.address, action)
+        fields = instance_info(self.instance, self.node.address, self._action)
         fields["status"] = self.status
+        fields["leaseInfo"]["evictionTimestamp"] = self._evicted_ms
         return fields
 
     def text(self, format: Format) -> str:
         """Return the encoded instance."""
-        if format.compact:
-            return _text("instance", compact(self.fields()), format)
-        if format.type == JSON:
-            self.json = self.json or _text("instance", self.fields(), format)
-            return self.json
-        self.xml = self.xml or _text("instance", self.fields(), format)
-        return self.xml
+        kind = format.type, format.compact
+        if kind not in self._texts:
+            fields = compact(self.fields()) if format.compact else self.fields()
+            self._texts[kind] = (
+                json.dumps(fields, separators=(",", ":")) if format.type == JSON else element("instance", fields)
+            )
+        return self._texts[kind]
 
 
 class _Change(NamedTuple):
     until: int
-    at_ms: int
-    encoded: _EncodedInstance
-    action: str
-    """The action type; empty to use the one in the record."""
-
-    def text(self, format: Format) -> str:
-        """Return the encoded instance with its action type."""
-        if self.action in ("", ADDED):
-            # The encoding of the full fetch is reused, because after a member's start all instances are new.
-            return self.encoded.text(format)
-        fields = self.encoded.fields(self.action)
-        if self.action == DELETED:
-            fields["leaseInfo"]["evictionTimestamp"] = self.at_ms
-        return _text("instance", compact(fields) if format.compact else fields, format)
+    position: Position
 
 
 class Applications:
@@ -110,6 +86,12 @@ class Applications:
         self._encoded: dict[Key, _EncodedInstance] = {}
         self._qualified: dict[str, list[Key]] = {}
         """The instances whose Eureka ID is not their own ID, because it includes the node, by that Eureka ID."""
+        self._by_address: dict[tuple[str, str], set[Key]] = {}
+        """The instances by the name of a field and each VIP address in it."""
+        self._whole = Listing()
+        self._delta = Listing()
+        """Each application's changes are in order, because an ID that moves to another node is deleted and added."""
+        self._sequence = count()
         self._statuses: dict[str, int] = {}
         """The number of instances with each status."""
         self._changes: OrderedDict[Key, _Change] = OrderedDict()
@@ -147,25 +129,26 @@ class Applications:
             known = _EncodedInstance(instance, self._catalog.node_of(instance))
         return known.fields()
 
-    def _instances(self, app: str) -> Iterator[Instance]:
-        for name in self._names.get(app, ()):
-            yield from self._catalog.instances(name)
-
-    def _entry(self, instance: Instance) -> _EncodedInstance:
-        return self._encoded[instance.key]
-
     def _write(self, key: Key, instance: Instance | None) -> None:
-        """Discard the instance's cached encodings and update the status counts and the index of IDs."""
+        """Discard the instance's cached encodings, and update the full list, the status counts and the indexes."""
         old = self._encoded.pop(key, None)
         if old is not None:
+            self._whole.remove((old.app, key))
             self._count(old.status, -1)
+            for address in _addresses(old.instance):
+                self._by_address[address].remove(key)
+                if not self._by_address[address]:
+                    del self._by_address[address]
             if (id := old.instance.unique_id) != key.id:
                 self._qualified[id].remove(key)
                 if not self._qualified[id]:
                     del self._qualified[id]
         if instance is not None:
             new = self._encoded[key] = _EncodedInstance(instance, self._catalog.node_of(instance))
+            self._whole.add((new.app, key), new)
             self._count(new.status, 1)
+            for address in _addresses(instance):
+                self._by_address.setdefault(address, set()).add(key)
             if (id := instance.unique_id) != key.id:
                 self._qualified.setdefault(id, []).append(key)
 
@@ -178,19 +161,14 @@ class Applications:
 
     def whole(self, format: Format, callback: BodyCallback) -> None:
         """Pass the body that lists all applications to ``callback``."""
-
-        def write() -> Encoding:
-            apps = [(app, [self._entry(instance) for instance in self._instances(app)]) for app in sorted(self._names)]
-            return _applications(apps, _FULL_VERSION, self.hash_code(), format)
-
-        self._cached("whole", format, write, callback)
+        self._cached("whole", format, lambda: self._whole.body(_FULL_VERSION, self.hash_code(), format), callback)
 
     def one(self, app: str, format: Format, callback: BodyCallback) -> bool:
         """Pass the body for one application to ``callback``. Return False if it does not exist."""
 
         def write() -> Encoding:
-            texts = yield from _texts([self._entry(instance) for instance in self._instances(app)], format)
-            return _application(app, texts, format, alone=True).encode()
+            instances = [instance for name in self._names[app] for instance in self._catalog.instances(name)]
+            return application_body([self._encoded[instance.key] for instance in instances], format)
 
         if app in self._names:
             self._cached(("one", app), format._replace(gzip=False), write, callback)
@@ -198,36 +176,26 @@ class Applications:
 
     def with_address(self, field: str, address: str, format: Format, callback: BodyCallback) -> None:
         """Pass the body for a VIP address to ``callback``. ``field`` is "vipAddress" or "secureVipAddress"."""
+        format, keys = format._replace(gzip=False), self._by_address.get((field, address), ())
 
         def write() -> Encoding:
-            apps = []
-            for app in sorted(self._names):
-                entries = [
-                    entry
-                    for entry in map(self._entry, self._instances(app))
-                    if address in address_of(entry.instance, field).split(",")
-                ]
-                if entries:
-                    apps.append((app, entries))
-            statuses = [entry.status for _, entries in apps for entry in entries]
-            return _applications(apps, _PARTIAL_VERSION, _hash_code(Counter(statuses)), format)
+            entries = sorted([self._encoded[key] for key in sorted(keys)], key=lambda entry: entry.app)
+            hash_code = _hash_code(Counter([entry.status for entry in entries]))
+            return applications_body(entries, _PARTIAL_VERSION, hash_code, format)
 
-        self._cached((field, address), format._replace(gzip=False), write, callback)
+        # Unknown addresses share one body, so that clients cannot fill the cache.
+        self._cached((field, address) if keys else None, format, write, callback)
 
     def changes(self, format: Format, callback: BodyCallback) -> None:
         """Pass the delta to ``callback``: each instance that changed in the last three minutes, and the hash code.
 
         Its version is the catalog's index. A client that sees the same version again, from any member, skips the delta.
         """
-        self._drop_old_changes()
-
-        def write() -> Encoding:
-            apps: dict[str, list[_Change]] = {}
-            for change in self._changes.values():
-                apps.setdefault(app_name(change.encoded.instance.service), []).append(change)
-            return _applications(apps.items(), self._catalog.index, self.hash_code(), format)
-
-        self._cached("changes", format, write, callback)
+        if self._drop_old_changes():
+            self._backlog.run(lambda: self.changes(format, callback))
+            return
+        version = self._catalog.index
+        self._cached("changes", format, lambda: self._delta.body(version, self.hash_code(), format), callback)
 
     def hash_code(self) -> str:
         """Return the count of instances per status, which a client compares with its own copy."""
@@ -254,11 +222,7 @@ class Applications:
                 for one in waiting:
                     one(body)
 
-            if format.gzip:
-                plain = format._replace(gzip=False)
-                self._cached(name, plain, write, lambda body: self._backlog.run_parts(make(_gzip(body))))
-            else:
-                self._backlog.run_parts(make(write()))
+            self._backlog.run_parts(make(write()))
 
     # ---- updates from the catalog
 
@@ -271,24 +235,32 @@ class Applications:
             names.pop(key.service, None)
             if not names:
                 self._names.pop(app, None)
-        instance = after or before
-        assert instance is not None, "a change must have an old or a new record"
-        # An instance that was registered through Eureka stores its own action type.
-        own = SOURCE in instance.extra
-        action = DELETED if after is None else "" if own else ADDED if before is None else MODIFIED
-        encoded = self._encoded[key] if after is None else None
+        old = self._encoded.get(key)
         self._write(key, after)
-        self._changes.pop(key, None)
-        self._changes[key] = _Change(
-            self._env.now() + DELTA_RETENTION, self._env.wall_ms(), encoded or self._encoded[key], action
-        )
-        self._drop_old_changes()
+        if after is None:
+            assert old is not None, "a change must have an old or a new record"
+            entry = _EncodedInstance(old.instance, old.node, DELETED, self._env.wall_ms())
+        elif before is None or SOURCE in after.extra:
+            # A record from Eureka stores its own action type, and any other is shown as added.
+            entry = self._encoded[key]
+        else:
+            entry = _EncodedInstance(after, self._encoded[key].node, MODIFIED)
+        if key in self._changes:
+            self._delta.remove(self._changes.pop(key).position)
+        change = self._changes[key] = _Change(self._env.now() + DELTA_RETENTION, (app, next(self._sequence)))
+        self._delta.add(change.position, entry)
+        # More are dropped than added. One log entry can have many changes, so each must stay cheap.
+        self._drop_old_changes(2)
 
-    def _drop_old_changes(self) -> None:
+    def _drop_old_changes(self, limit: int = _DROP_BATCH_SIZE) -> bool:
+        """Drop up to ``limit`` changes that are too old for the delta, and return whether more may be left."""
         now = self._env.now()
-        while self._changes and next(iter(self._changes.values())).until <= now:
-            self._changes.popitem(last=False)
+        for _ in range(limit):
+            if not self._changes or next(iter(self._changes.values())).until > now:
+                return False
+            self._delta.remove(self._changes.popitem(last=False)[1].position)
             self._responses_version = -1
+        return True
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Encode the node's instances again, because they inherit its address and health."""
@@ -299,56 +271,10 @@ class Applications:
                 self._changed(instance.key, instance, instance)
 
 
-def _gzip(body: bytes) -> Encoding:
-    compressor = zlib.compressobj(1, zlib.DEFLATED, 16 + zlib.MAX_WBITS)
-    parts = []
-    for start in range(0, len(body), _GZIP_CHUNK_SIZE):
-        parts.append(compressor.compress(body[start : start + _GZIP_CHUNK_SIZE]))
-        yield
-    return b"".join([*parts, compressor.flush()])
+def _addresses(instance: Instance) -> set[tuple[str, str]]:
+    fields = "vipAddress", "secureVipAddress"
+    return {(field, address) for field in fields for address in address_of(instance, field).split(",") if address}
 
 
 def _hash_code(counts: Mapping[str, int]) -> str:
     return "".join([f"{name}_{counts[name]}_" for name in sorted(counts)])
-
-
-def _text(name: str, fields: dict[str, Any], format: Format) -> str:
-    return json.dumps(fields, separators=(",", ":")) if format.type == JSON else element(name, fields)
-
-
-def _application(app: str, instances: Iterable[str], format: Format, alone: bool = False) -> str:
-    if format.type != JSON:
-        return f"<application>{element('name', app)}{''.join(instances)}</application>"
-    text = f'{{"name":{json.dumps(app)},"instance":[{",".join(instances)}]}}'
-    return f'{{"application":{text}}}' if alone else text
-
-
-def _texts(entries: Sequence[_EncodedInstance | _Change], format: Format) -> Generator[None, None, list[str]]:
-    texts = []
-    for start in range(0, len(entries), _ENCODE_BATCH_SIZE):
-        texts += [entry.text(format) for entry in entries[start : start + _ENCODE_BATCH_SIZE]]
-        yield
-    return texts
-
-
-def _applications(
-    apps: Iterable[tuple[str, Sequence[_EncodedInstance | _Change]]], version: int, hash_code: str, format: Format
-) -> Encoding:
-    encoded = []
-    for app, entries in apps:
-        texts = yield from _texts(entries, format)
-        encoded.append(_application(app, texts, format))
-    return _envelope(encoded, version, hash_code, format)
-
-
-def _envelope(apps: list[str], version: int, hash_code: str, format: Format) -> bytes:
-    if format.type == JSON:
-        head = f'"versions__delta":"{version}","apps__hashcode":"{hash_code}"'
-        body = f'"application":[{",".join(apps)}]'
-        empty = '"registeredApplicationsEmpty":' + ("false" if apps else "true")
-        fields = f"{body},{empty},{head}" if format.compact else f"{head},{body}"
-        return f'{{"applications":{{{fields}}}}}'.encode()
-    head = element("versions__delta", version) + element("apps__hashcode", hash_code)
-    body = "".join(apps)
-    empty = element("registeredApplicationsEmpty", "false" if apps else "true")
-    return f"<applications>{body + empty + head if format.compact else head + body}</applications>".encode()

@@ -5,8 +5,8 @@ import zlib
 from typing import Any, Final
 
 from quorate.consul.http.limits import EUREKA_BODY_MAX
-from quorate.eureka.applications import JSON, XML, Format
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.eureka.listing import JSON, XML, Format
 from quorate.eureka.registrations import MalformedBodyError
 from quorate.eureka.xml_codec import element, parse
 from quorate.net.http import json_body

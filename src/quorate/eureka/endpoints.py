@@ -16,9 +16,10 @@ from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import AclResolver, unauthorized
 from quorate.consul.http.router import after_barrier
-from quorate.eureka.applications import JSON, XML, Applications, Format
+from quorate.eureka.applications import Applications
 from quorate.eureka.bodies import acceptable, decode_body, encode_body, response_format
 from quorate.eureka.leases import LeaseResult, Leases
+from quorate.eureka.listing import JSON, XML, Format
 from quorate.eureka.peers import Peers
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError, vips
 from quorate.eureka.replication import Batch
