@@ -1,12 +1,13 @@
 """Adapts the registry for Consul's endpoints: finds nodes, services and checks, and caches responses."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
+from quorate.consul.catalog.json import checks_of
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import HttpError
 from quorate.consul.http.body_cache import BodyCache
@@ -15,7 +16,7 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
 from quorate.registry.state.hosts import derived_node
-from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
+from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node, Record
 from quorate.registry.state.replica import Plan
 
 _READ_OPTIONS = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
@@ -48,6 +49,18 @@ def _index(index: dict[_Key, dict[_Value, None]], key: _Key, value: _Value, pres
             del index[key]
 
 
+def _labels(record: Record) -> Iterator[tuple[str, str]]:
+    """Yield the arguments of ``CatalogBackend.search`` that find this record."""
+    if record.address:
+        yield "address", record.address
+    for check in checks_of(record) if isinstance(record, Instance) else record.checks:
+        if check.status != PASSING:
+            yield "status", check.status
+    fields = record.extra.get(SOURCE)
+    if isinstance(fields, dict) and (fields.get("Proxy") or fields.get("Connect")):
+        yield "mesh", ""
+
+
 class CatalogBackend:
     """The registry with the indexes and caches that Consul's endpoints need."""
 
@@ -72,6 +85,9 @@ class CatalogBackend:
         self._node_names: dict[str, dict[str, None]] = {}
         self._node_ids: dict[str, dict[str, None]] = {}
         """Node names by their lower-case form, and by ID."""
+        self._labeled: dict[tuple[str, str], dict[Key, None]] = {}
+        self.node_changes = 0
+        """The number of changes of nodes and members so far."""
         self.bodies = BodyCache()
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
@@ -85,8 +101,11 @@ class CatalogBackend:
             self._node_changed(name, None, node)
         self.catalog.listeners.append(self._changed)
         self.catalog.node_listeners.append(self._node_changed)
+        self.catalog.member_listeners.append(lambda name: self._node_changed(name, None, None))
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
+        self.node_changes += 1
+        self._relabel(before, after)
         for node, present in ((before, False), (after, True)):
             if node is not None:
                 _index(self._node_names, name.lower(), name, present)
@@ -94,6 +113,23 @@ class CatalogBackend:
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         _index(self._names, key.service.lower(), key.service, key.service in self.catalog.services())
+        self._relabel(before, after)
+
+    def _relabel(self, before: Record | None, after: Record | None) -> None:
+        for record, present in ((before, False), (after, True)):
+            if record is not None:
+                for label in _labels(record):
+                    _index(self._labeled, label, record.key, present)
+
+    def search(self, kind: str, value: str = "") -> tuple[list[Node], list[Instance]]:
+        """Return the nodes and the instances with an "address", a check "status" except passing, or "mesh" fields.
+
+        The caller must test the nodes, because those of all members are among them.
+        """
+        keys = sorted(self._labeled.get((kind, value), ()))
+        names = dict.fromkeys([*[key.node for key in keys if not key.service], *self.registry.members.alive])
+        instances = self.catalog.all()
+        return [*filter(None, map(self.node, names))], [instances[key] for key in keys if key.service]
 
     # ---- name resolution
 
@@ -174,17 +210,20 @@ class CatalogBackend:
         return self._last[1]
 
     def cached_list(
-        self, request: Request, make: Callable[[], bytes], service: str = ""
+        self, request: Request, make: Callable[[], bytes], service: str = "", *, only_nodes: bool = False
     ) -> tuple[int, Callable[[], bytes]]:
         """Return the index and the body of a list, as a ``ListReader`` does. Equal requests share the body.
 
-        ``make`` builds it before ACLs apply. It may read the whole catalog, or only ``service`` and its nodes.
+        ``make`` builds it before ACLs apply. It may read the whole catalog, or only ``service`` and its nodes, or
+        ``only_nodes``. The body is kept until that part changes.
         """
         service = self.service_name(service)
         index = self.index_of(service) if service else self.catalog.index
 
         def body() -> bytes:
             selection = repr([pair for pair in request.query if pair[0] not in _READ_OPTIONS])
+            if only_nodes:
+                return self.bodies.get((request.path, selection), self.node_changes, make)
             if service not in ("", CONSUL_SERVICE):
                 return self.bodies.get((request.path, service, selection), index, make)
             # The servers' ports can change without the catalog.

@@ -13,10 +13,9 @@ def require_no_mesh(backend: CatalogBackend, request: Request, service: str) -> 
     """Raise HttpError unless Consul's list of the service's mesh endpoints would be empty too."""
     if not request.authorizer.allows("service", service):
         return
-    for instances in backend.catalog.services().values():
-        for instance in instances.instances:
-            entry = service_json(instance)
-            proxy, connect = (Fields(entry[name], DECODE_FAILED) for name in ("Proxy", "Connect"))
-            own = instance.service if connect.value("Native") or has_sidecar(entry) else ""
-            if service.lower() in (own.lower(), str(proxy.value("DestinationServiceName") or "").lower()):
-                raise not_implemented(request.path, "the service is registered for the service mesh (Connect)")
+    for instance in backend.search("mesh")[1]:
+        entry = service_json(instance)
+        proxy, connect = (Fields(entry[name], DECODE_FAILED) for name in ("Proxy", "Connect"))
+        own = instance.service if connect.value("Native") or has_sidecar(entry) else ""
+        if service.lower() in (own.lower(), str(proxy.value("DestinationServiceName") or "").lower()):
+            raise not_implemented(request.path, "the service is registered for the service mesh (Connect)")

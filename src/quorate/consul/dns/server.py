@@ -307,15 +307,12 @@ class _Resolution:
         except (dns.exception.DNSException, ValueError):
             return None
         backend, allows = self._backend, self._authorizer.allows
-        nodes = [node for node in backend.nodes().values() if node.address == address and allows("node", node.name)]
+        nodes, instances = backend.search("address", address)
+        nodes = [node for node in nodes if node.address == address and allows("node", node.name)]
         if nodes:
             # A node that stands for an address has no record, and comes after one that has a real name.
             return self._node_name(min(nodes, key=lambda node: (not node.created, node.name)))
-        services = [
-            one.service
-            for one in backend.catalog.all().values()
-            if one.address == address and allows("service", one.service) and allows("node", one.node)
-        ]
+        services = [one.service for one in instances if allows("service", one.service) and allows("node", one.node)]
         return _name(f"{min(services)}.{SERVICE}.{backend.datacenter}.{self._settings.domain}") if services else None
 
     # ---- SOA and NS records

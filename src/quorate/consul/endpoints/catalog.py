@@ -46,7 +46,8 @@ class CatalogEndpoints:
             ]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
-        return read_list(backend, request, [topics.NODES], lambda: backend.cached_list(request, body), acl_filter.nodes)
+        reader = partial(backend.cached_list, request, body, only_nodes=True)
+        return read_list(backend, request, [topics.NODES], reader, acl_filter.nodes)
 
     def services(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/services``."""
@@ -61,10 +62,13 @@ class CatalogEndpoints:
             )
 
         def entry() -> dict[str, list[str]]:
-            found: dict[str, dict[str, None]] = {CONSUL_SERVICE: {}} if plain else {}
+            if plain:
+                known_tags = {name: [*service.tags] for name, service in backend.catalog.services().items()}
+                return dict(sorted({CONSUL_SERVICE: [], **known_tags}.items()))
+            found: dict[str, dict[str, None]] = {}
             for name in {CONSUL_SERVICE, *backend.catalog.services()}:
                 for instance in backend.instances(name):
-                    if plain or is_selected(instance):
+                    if is_selected(instance):
                         found.setdefault(name, {}).update(dict.fromkeys(instance.tags))
             return {name: list(known) for name, known in sorted(found.items())}
 
@@ -87,13 +91,16 @@ class CatalogEndpoints:
         plain = not required_tags and not meta and predicate is None and service != CONSUL_SERVICE
         key = ("catalog", service)
 
-        def entries() -> list[JsonObject]:
-            found = [
-                catalog_service_json(instance, node, backend.datacenter)
+        def filtered() -> bytes:
+            instances = [
+                instance
                 for instance in backend.instances(service)
-                if has_tags(instance, required_tags) and has_meta(node := backend.node_of(instance), meta)
+                if has_tags(instance, required_tags) and has_meta(backend.node_of(instance), meta)
             ]
-            return found if predicate is None else [entry for entry in found if predicate(entry)]
+            if predicate is None and service != CONSUL_SERVICE:
+                return self._entries.body(instances)
+            found = [catalog_service_json(one, backend.node_of(one), backend.datacenter) for one in instances]
+            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
         def reader() -> tuple[int, Callable[[], bytes]]:
             nonlocal service, key
@@ -103,7 +110,7 @@ class CatalogEndpoints:
             if plain:
                 instances = backend.catalog.instances(service)
                 return index, lambda: backend.bodies.get(key, index, lambda: self._entries.body(instances))
-            return backend.cached_list(request, lambda: encode_json(entries()), service)
+            return backend.cached_list(request, filtered, service)
 
         def parts() -> Iterator[None] | None:
             ready = not plain or backend.bodies.has(key, backend.index_of(service))

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 
 from quorate.consul.catalog import acl_filter, selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
@@ -20,7 +21,7 @@ from quorate.consul.catalog.response_cache import EntryCache
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.net.http.message import Pending, Request
-from quorate.registry.state.records import Check
+from quorate.registry.state.records import PASSING
 
 _QUERIES_MAX = 10_000
 
@@ -78,18 +79,22 @@ class HealthEndpoints:
     ) -> Pending:
         backend = self._backend
 
-        def entries() -> list[JsonObject]:
-            found = [
-                health_json(instance, node, backend.datacenter)
-                for instance in backend.instances(backend.service_name(service))
-                if has_tags(instance, required_tags) and has_meta(node := backend.node_of(instance), meta)
+        def body() -> bytes:
+            name = backend.service_name(service)
+            instances = [
+                instance
+                for instance in backend.instances(name)
+                if has_tags(instance, required_tags) and has_meta(backend.node_of(instance), meta)
             ]
+            if predicate is None and name != CONSUL_SERVICE:
+                return self._entries.body(instances, passing)
+            found = [health_json(instance, backend.node_of(instance), backend.datacenter) for instance in instances]
             if passing:
                 found = [entry for entry in found if is_passing(entry["Checks"])]
-            return found if predicate is None else [entry for entry in found if predicate(entry)]
+            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            return backend.cached_list(request, lambda: encode_json(entries()), service)
+            return backend.cached_list(request, body, service)
 
         return read_list(backend, request, topics.of_service(service), reader, acl_filter.instances)
 
@@ -131,19 +136,13 @@ class HealthEndpoints:
         state = require_name(rest, "check state")
         backend = self._backend
 
-        def has_state(checks: tuple[Check, ...]) -> bool:
-            return state == "any" or state in [check.status for check in checks]
-
         def entries() -> list[JsonObject]:
-            found: list[JsonObject] = []
-            for node in backend.nodes().values():
-                if has_state(node.checks):
-                    found += node_checks_json(node)
-            for service in backend.catalog.services().values():
-                for instance in service.instances:
-                    # An override appears as a check.
-                    if instance.override or has_state(instance.checks):
-                        found += instance_checks_json(instance)
+            if state in ("any", PASSING):
+                nodes, instances = [*backend.nodes().values()], [*backend.catalog.all().values()]
+                instances.sort(key=lambda instance: instance.key)
+            else:
+                nodes, instances = backend.search("status", state)
+            found = chain(*map(node_checks_json, nodes), *map(instance_checks_json, instances))
             return sorted([entry for entry in found if state in ("any", entry["Status"])], key=_by_id)
 
         return self._list(request, [topics.checks_in(state)], entries)
@@ -156,8 +155,7 @@ class HealthEndpoints:
         predicate = filter_of(request, selectors.CHECK)
 
         def body() -> bytes:
-            nodes = backend.nodes() if meta else {}
-            found = [entry for entry in entries() if not meta or has_meta(nodes.get(entry["Node"]), meta)]
+            found = [entry for entry in entries() if not meta or has_meta(backend.node(entry["Node"]), meta)]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
         def reader() -> tuple[int, Callable[[], bytes]]:

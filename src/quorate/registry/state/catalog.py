@@ -21,13 +21,14 @@ NodeListener = Callable[[str, Node | None, Node | None], None]
 class Service:
     """The instances of one service, and the index of their last change."""
 
-    __slots__ = ("_sorted", "by_key", "index", "name")
+    __slots__ = ("_sorted", "_tags", "by_key", "index", "name")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.index = 1
         self.by_key: dict[Key, Instance] = {}
         self._sorted: tuple[Instance, ...] | None = None
+        self._tags: tuple[str, ...] | None = None
 
     @property
     def instances(self) -> tuple[Instance, ...]:
@@ -36,9 +37,17 @@ class Service:
             self._sorted = tuple(sorted(self.by_key.values(), key=_order))
         return self._sorted
 
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """The distinct tags of the instances, in their order."""
+        if self._tags is None:
+            self._tags = tuple(dict.fromkeys([tag for instance in self.instances for tag in instance.tags]))
+        return self._tags
+
     def changed(self, index: int) -> None:
         """Record a change at ``index``."""
         self._sorted = None
+        self._tags = None
         self.index = max(self.index, index)
 
 

@@ -1,0 +1,96 @@
+"""After a change, a read of the catalog handles only the records that it returns. The cluster is simulated."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import dns.message
+import dns.reversename
+import pytest
+from tests.support.virtual_servers import VirtualServers
+
+from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.dns.protocol import Lookup
+from quorate.consul.dns.server import DnsServer
+from quorate.consul.dns.settings import DnsSettings
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.registry.state.records import Instance, Node
+
+OTHERS = 60
+
+
+def register(servers: VirtualServers, id_: str, service: str, status: str = "passing", **fields: object) -> None:
+    check = {"Name": id_, "ServiceID": id_, "Status": status}
+    body = {"Address": "10.0.0.1", "Service": {"ID": id_, "Service": service, "Tags": ["v1"], **fields}, "Check": check}
+    servers.put("catalog/register", {"Node": id_, **body})
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[VirtualServers]:
+    with VirtualServers() as servers:
+        for number in range(OTHERS):
+            register(servers, f"db-{number}", "db")
+        yield servers
+
+
+def pointer(servers: VirtualServers, address: str) -> list[str]:
+    backend = servers.catalogs[1]
+    lookup = Lookup(dns.message.make_query(dns.reversename.from_address(address), "PTR").to_wire(), False)
+    server = DnsServer(backend, QueryEndpoints(backend, ACLS_DISABLED))
+    result = server.look_up(DnsSettings(), lookup, ACLS_DISABLED.resolve(""))
+    assert result is not None
+    return [str(record) for records in dns.message.from_wire(result[0]).answer for record in records]
+
+
+@pytest.mark.parametrize(
+    ("target", "changed"),
+    [
+        ("catalog/services", "web"),
+        ("catalog/nodes", "web"),
+        ("health/state/critical", "web"),
+        ("health/connect/db", "web"),
+        ("health/service/db?tag=v1&passing", "db"),
+        ("catalog/service/db?tag=v1", "db"),
+        ("PTR", "web"),
+    ],
+)
+def test_read_after_a_change_handles_few_records(
+    servers: VirtualServers, target: str, changed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read() -> object:
+        return pointer(servers, "10.9.9.9") if target == "PTR" else servers.get(target)
+
+    register(servers, changed, changed, Port=1)
+    read()
+    register(servers, changed, changed, Port=2)
+    handled: set[int] = set()
+
+    def counted(record: object, name: str) -> Any:
+        # A filter by tag must read the tags, but encodes nothing again.
+        if name in ("address", "checks") or (name == "tags" and "tag=" not in target):
+            handled.add(id(record))
+        return tuple.__getattribute__(record, name)
+
+    for kind in (Instance, Node):
+        monkeypatch.setattr(kind, "__getattribute__", counted, raising=False)
+    read()
+    assert len(handled) < OTHERS / 3
+
+
+def test_searches_follow_each_change(servers: VirtualServers) -> None:
+    def shown() -> tuple[object, ...]:
+        return (
+            *([one["CheckID"] for one in servers.get(f"health/state/{state}")] for state in ("warning", "critical")),
+            pointer(servers, "10.1.1.1"),
+            servers.get("catalog/services").get("api"),
+            servers.request(1, "GET", "/v1/health/connect/api").status == 200,
+            [one["Address"] for one in servers.get("catalog/nodes") if one["Node"] == "api"],
+        )
+
+    register(servers, "api", "api", "warning", Address="10.1.1.1", Connect={"Native": True})
+    assert shown() == (["api"], [], ["api.service.dc1.consul."], ["v1"], False, ["10.0.0.1"])
+    register(servers, "api", "api", "critical", Tags=["v2"])
+    assert shown() == ([], ["api"], [], ["v2"], True, ["10.0.0.1"])
+    servers.put("catalog/register", {"Node": "api", "Address": "10.1.1.1", "Check": {"Name": "n", "Status": "warning"}})
+    assert shown() == (["n"], ["api"], ["api.node.dc1.consul."], ["v2"], True, ["10.1.1.1"])
+    servers.put("catalog/deregister", {"Node": "api"})
+    assert shown() == ([], [], [], None, True, [])
