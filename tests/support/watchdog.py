@@ -61,11 +61,12 @@ class Watchdog:
         resource.setrlimit(resource.RLIMIT_RTTIME, (self._marker, hard_limit))
 
     def _leftovers(self) -> dict[int, str]:
-        # The resource tracker of multiprocessing lives as long as pytest does.
+        # These live as long as pytest does. The fork server's children have other names.
+        helpers = "multiprocessing.resource_tracker", "quorate.cluster.fork_server"
         return {
             pid: command
             for pid, command in marked_processes(self._marker).items()
-            if pid != os.getpid() and "multiprocessing.resource_tracker" not in command
+            if pid != os.getpid() and not any(helper in command for helper in helpers)
         }
 
     @pytest.hookimpl(wrapper=True, trylast=True)

@@ -1,4 +1,4 @@
-"""Starts the supervisor's children, by forking Quorate's servers where that is safe.
+"""Starts the children of the supervisor and of the fork server, by forking Quorate's programs where that is safe.
 
 Importing a server takes most of its start time. So the supervisor imports it once, and forks each member without exec.
 The member is then reset to the state that exec would give it: its own process group, standard streams, signal handlers
@@ -21,8 +21,11 @@ from typing import NoReturn, Protocol
 
 from quorate.runtime.process import file_limits, syscalls
 
-_QUORATE = [sys.executable, "-m", "quorate"]
+QUORATE = [sys.executable, "-m", "quorate"]
+SHARED_DESCRIPTORS: set[int] = set()
+"""The descriptors that stay open in all forked descendants of this process."""
 _SERVERS = {
+    "up": (),
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),
@@ -43,6 +46,7 @@ _SERVERS = {
 }
 """The subcommands that are forked, and the modules that each imports while it starts."""
 _CODECS = ("encodings.idna", "encodings.utf_8_sig")
+_SIGNALS = signal.valid_signals()
 
 
 class Process(Protocol):
@@ -60,42 +64,44 @@ class Process(Protocol):
 def launch(
     name: str,
     command: Sequence[str],
-    log: int,
+    output: tuple[int, int],
     environment: Mapping[str, str],
     inherited: Sequence[int],
     preexec: Callable[[], None],
+    group: int = 0,
 ) -> Process:
-    """Start a child in its own process group, so that only the supervisor gets Ctrl-C. Raises OSError.
+    """Start a child. Raises OSError.
 
     Args:
         name: The name that ``ps`` shows for a forked child, after ``quorate``.
         command: The program and its arguments.
-        log: The descriptor for its standard output and standard error.
+        output: The descriptors for its standard output and standard error.
         environment: All of its environment variables.
         inherited: The other descriptors that stay open in it.
         preexec: Called in the child before anything else.
+        group: The process group that it joins. By default it has its own, so that only the supervisor gets Ctrl-C.
     """
-    program, arguments = list(command[: len(_QUORATE)]), command[len(_QUORATE) :]
-    if program != _QUORATE or arguments[0] not in _SERVERS or not _preload(arguments[0]):
+    program, arguments = list(command[: len(QUORATE)]), command[len(QUORATE) :]
+    if program != QUORATE or arguments[0] not in _SERVERS or not preload(arguments[0]):
         return subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
+            stdout=output[0],
+            stderr=output[1],
             env=environment,
             pass_fds=inherited,
             preexec_fn=preexec,
-            process_group=0,
+            process_group=group,
         )
     _flush()
     # Signals wait until the child has dropped the supervisor's handlers.
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     try:
         pid = os.fork()
         if not pid:
             try:
                 preexec()
-                _reset(name, log, environment, inherited)
+                _reset(name, output, environment, {*inherited, *SHARED_DESCRIPTORS}, group)
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
                 _run(arguments)
             except BaseException as error:
@@ -109,8 +115,8 @@ def launch(
     return _Forked(pid)
 
 
-def _preload(subcommand: str) -> bool:
-    """Import a server, and return whether it can be forked."""
+def preload(subcommand: str) -> bool:
+    """Import a subcommand, and return whether it can be forked."""
     if syscalls.thread_count() != 1:
         return False
     gc.disable()  # imports create only long-lived objects
@@ -128,17 +134,17 @@ def _preload(subcommand: str) -> bool:
     return syscalls.thread_count() == 1
 
 
-def _reset(name: str, log: int, environment: Mapping[str, str], inherited: Sequence[int]) -> None:
+def _reset(name: str, output: tuple[int, int], environment: Mapping[str, str], inherited: set[int], group: int) -> None:
     """Drop the supervisor's state in a forked child."""
     # The supervisor's objects must never be finalized here, because their descriptors' numbers are reused.
     gc.freeze()
-    os.setpgid(0, 0)
+    os.setpgid(0, group)
     signal.set_wakeup_fd(-1)
-    for number in signal.valid_signals():
+    for number in _SIGNALS:
         if callable(signal.getsignal(number)):
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-    os.dup2(log, 1)
-    os.dup2(log, 2)
+    os.dup2(output[0], 1)
+    os.dup2(output[1], 2)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     sys.stdin, sys.stdout, sys.stderr = sys.__stdin__, sys.__stdout__, sys.__stderr__
     file_limits.release()
@@ -154,7 +160,7 @@ def _reset(name: str, log: int, environment: Mapping[str, str], inherited: Seque
 def _run(arguments: Sequence[str]) -> NoReturn:
     """Run ``python -m quorate`` in this process, and exit with its status."""
     sys.argv[1:] = arguments
-    sys.orig_argv = [*_QUORATE, *arguments]
+    sys.orig_argv = [*QUORATE, *arguments]
     status = 0
     try:
         runpy.run_module("quorate", run_name="__main__")

@@ -308,8 +308,9 @@ class Supervisor:
             environment[FAULTS] = f"{theirs.fileno()} {state.decode()}"
             inherited.append(theirs.fileno())
         with open(child.log, "ab") as log, theirs or nullcontext():
+            output = log.fileno(), log.fileno()
             try:
-                child.process = launch(child.name, child.command, log.fileno(), environment, inherited, self._preexec)
+                child.process = launch(child.name, child.command, output, environment, inherited, self._preexec)
             except OSError as error:
                 raise QuorateError(f"{child.name} cannot be started: {error.strerror}") from None
         self._set_role(child, STARTING)
@@ -368,7 +369,7 @@ class Supervisor:
         deadline = time.monotonic() + self._stop_seconds
         running = [child for child in self._children if child.process is not None]
         for child in running:
-            _signal(child, signal.SIGTERM)
+            _signal(child, signal.SIGTERM if self._stop_seconds else signal.SIGKILL)
             _signal(child, signal.SIGCONT)  # it may have been paused
         again = time.monotonic() + _RESEND_INTERVAL / SECOND
         while any(child.process is not None and child.process.poll() is None for child in running):

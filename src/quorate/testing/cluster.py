@@ -92,10 +92,10 @@ class Cluster:
                 security.write(self._security)
                 security.flush()
                 options += ["--security", security.name]
-            self._supervisor = SupervisorProcess(options, self._kept_data_dir)
+            self._supervisor = SupervisorProcess(self._specs, options, self._kept_data_dir)
             self.data_dir = self._supervisor.data_dir
             try:
-                self._parts = self._supervisor.connect(self._specs, self._specs)
+                self._parts = self._supervisor.connect(self._specs)
             except BaseException as error:
                 self.close()
                 if isinstance(error, ClusterError):

@@ -1,14 +1,15 @@
 """The ``quorate up`` process behind ``Cluster`` and ``quorate run``."""
 
 import os
-import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.fork_server import Request, remove_remains
+from quorate.cluster.launcher import QUORATE
 from quorate.cluster.services import SERVICES
+from quorate.testing import fork_client
 from quorate.testing.parts import ServiceSet
 from quorate.testing.specs import Spec
 
@@ -16,10 +17,13 @@ from quorate.testing.specs import Spec
 class SupervisorProcess:
     """A ``quorate up`` that runs until ``close``. If this process is killed, it stops and cleans up by itself."""
 
-    def __init__(self, options: Sequence[str], data_dir: str | None, *, own_group: bool = False) -> None:
-        """Start the process.
+    def __init__(
+        self, services: Iterable[str], options: Sequence[str], data_dir: str | None, *, own_group: bool = False
+    ) -> None:
+        """Start the process. Any thread may do so.
 
         Args:
+            services: The names of the services that ``options`` start.
             options: The options of ``quorate up`` that describe the services.
             data_dir: A directory that is kept, or None for a temporary one.
             own_group: Whether it gets its own process group, where signals for the caller's group do not reach it.
@@ -28,11 +32,14 @@ class SupervisorProcess:
         self.data_dir = data_dir or os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
         self.warnings: list[str] = []
         """The warnings that it has printed, once ``connect`` has returned."""
-        command = [sys.executable, "-m", "quorate", "up", f"--with-parent={os.getpid()}", "--faults", *options]
-        command += [f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
+        self._services = list(services)
+        self._owner = os.getpid()
+        options = ["--faults", *options, f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
+        group, temporary_dir = 0 if own_group else os.getpgrp(), self.data_dir if self._temporary else ""
+        request = Request(options, self._services, os.environ.copy(), group, temporary_dir)
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
-        self._process = subprocess.Popen(
-            command,
+        self._process = fork_client.start(request, self._errors.fileno()) or subprocess.Popen(
+            [*QUORATE, "up", f"--with-parent={os.getpid()}", *options],
             bufsize=0,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -40,10 +47,13 @@ class SupervisorProcess:
             process_group=0 if own_group else None,
         )
 
-    def connect(self, names: Iterable[str], specs: Mapping[str, Spec] | None = None) -> ServiceSet:
-        """Wait until the services ``names`` are ready for clients, and return them. Raises QuorateError."""
+    def connect(self, specs: Mapping[str, Spec] | None = None) -> ServiceSet:
+        """Wait until the services are ready for clients, and return them. Raises QuorateError."""
         assert self._process.stdout is not None
-        is_ready = self._process.stdout.readline() == b"ready\n"
+        try:
+            is_ready = self._process.stdout.readline() == b"ready\n"
+        except ConnectionError:  # the fork server has died
+            is_ready = False
         if not is_ready:
             self._process.wait()
         descriptor = self._errors.fileno()
@@ -54,7 +64,7 @@ class SupervisorProcess:
         self.warnings = [line for line in lines if line.startswith("warning: ")]
         parts = ServiceSet(self.data_dir, specs)
         try:
-            for name in set(names) - set(parts.names):
+            for name in set(self._services) - set(parts.names):
                 # Only an external program can be missing. The search raises the error that says how to install it.
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
@@ -66,7 +76,9 @@ class SupervisorProcess:
         return parts
 
     def close(self) -> None:
-        """Stop all processes, and remove the temporary directory."""
+        """Stop all processes, and remove the temporary directory. Do nothing in a forked child of the owner."""
+        if os.getpid() != self._owner:
+            return
         self._process.terminate()
         try:
             self._process.wait(20.0)
@@ -77,5 +89,4 @@ class SupervisorProcess:
         self._process.stdout.close()
         self._errors.close()
         if self._temporary:
-            # A supervisor that was killed has left it behind.
-            shutil.rmtree(self.data_dir, ignore_errors=True)
+            remove_remains(self.data_dir)

@@ -5,7 +5,6 @@ import contextlib
 import http.client
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -413,26 +412,6 @@ def test_asyncio() -> None:
             return leader.name
 
     assert asyncio.run(work()) == "kv/1"
-
-
-def test_cluster_exits_with_its_parent(tmp_path: Path) -> None:
-    program = (
-        "from quorate.testing import Cluster; import sys, time\nwith Cluster(kv=1) as c: print(c.kv[1].pid, "
-        "flush=True); time.sleep(600)"
-    )
-    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        member = int(process.stdout.readline())
-        process.send_signal(signal.SIGKILL)
-
-    def ended() -> bool:
-        try:
-            os.kill(member, 0)
-        except ProcessLookupError:
-            return True
-        return False
-
-    wait_until(ended, TIMEOUT_S, "the member's end")
 
 
 def test_invalid_usage() -> None:

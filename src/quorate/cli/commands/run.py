@@ -99,8 +99,8 @@ def run(arguments: argparse.Namespace) -> int:
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
     # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
-    with closing(SupervisorProcess(options, arguments.data_dir, own_group=True)) as supervisor:
-        started = _in_background(lambda: _prepare(supervisor, names, arguments.topic))
+    with closing(SupervisorProcess(names, options, arguments.data_dir, own_group=True)) as supervisor:
+        started = _in_background(lambda: _prepare(supervisor, arguments.topic))
         while (number := signal.sigwait(signals)) == signal.SIGCHLD and not started.done():
             pass
         if number != signal.SIGCHLD:
@@ -153,10 +153,10 @@ def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]
     return future
 
 
-def _prepare(supervisor: SupervisorProcess, names: Collection[str], topics: Sequence[_Topic]) -> dict[str, str]:
+def _prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic]) -> dict[str, str]:
     """Wait for the cluster, create the topics, and return the command's environment."""
     environment = {name: value for name, value in os.environ.items() if not _OTHER_SERVERS.fullmatch(name)}
-    with closing(supervisor.connect(names)) as parts:
+    with closing(supervisor.connect()) as parts:
         for warning in supervisor.warnings:
             _report(warning)
         for topic in topics:

@@ -12,7 +12,7 @@ default; otherwise LocalProtocolError is raised. A field name that no version ha
 """
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
 from struct import Struct
 from typing import Any, Final
@@ -33,6 +33,9 @@ Each may take a few hundred bytes of memory, but as little as one byte on the wi
 """
 RESPONSE_ITEMS: Final = 10_000_000
 """The same limit for responses. It is higher because this node chose the server."""
+
+COMPILE_LISTENERS: Final[list[Callable[[object], None]]] = []
+"""Each is called with the arguments for ``compile_ahead`` when this process first needs a codec."""
 
 _I16: Final = Struct(">h")
 
@@ -59,12 +62,26 @@ def _schema(name: str, version: int) -> Schema:
 
 @cache
 def _decoder(name: str, version: int) -> Decoder:
-    return compile_decoder(_schema(name, version), version)
+    decoder = compile_decoder(_schema(name, version), version)
+    for listener in COMPILE_LISTENERS:
+        listener((name, version, None))
+    return decoder
 
 
 @cache
-def _encoder(name: str, version: int, path: tuple[str, ...] = ()) -> Encoder:
-    return compile_encoder(_schema(name, version), version, path)
+def _encoder(name: str, version: int, path: tuple[str, ...]) -> Encoder:
+    encoder = compile_encoder(_schema(name, version), version, path)
+    for listener in COMPILE_LISTENERS:
+        listener((name, version, path))
+    return encoder
+
+
+def compile_ahead(name: str, version: int, path: Iterable[str] | None) -> None:
+    """Compile the encoder of the array at ``path``, of the message if that is empty, or the decoder if it is None."""
+    if path is None:
+        _decoder(name, version)
+    else:
+        _encoder(name, version, tuple(path))
 
 
 def _decode(name: str, version: int, data: bytes, at: int, items: int) -> tuple[Message, int]:
@@ -81,7 +98,7 @@ def _decode(name: str, version: int, data: bytes, at: int, items: int) -> tuple[
 
 def _encode(out: bytearray, name: str, version: int, message: Message) -> None:
     try:
-        _encoder(name, version)(out, (message,))
+        _encoder(name, version, ())(out, (message,))
     except (struct.error, AttributeError, TypeError) as error:
         raise LocalProtocolError(f"{name} version {version}: a field has the wrong type or size: {error}") from error
 

@@ -24,6 +24,8 @@ _OPEN_MAX: Final = 10_240
 """The limit on open files that macOS always grants (setrlimit(2))."""
 _PR_SET_PDEATHSIG: Final = 1
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
+_INHERITED: Final = ("Umask", "Uid", "Gid", "Groups", "SigIgn", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed")
+"""The prefixes of the lines in proc_pid_status(5) that exec preserves."""
 _NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 
 _os: Final[Any] = os
@@ -396,6 +398,29 @@ def _argument_addresses() -> tuple[int, int]:
 def thread_count() -> int | None:
     """Return the number of this process's threads, including those of C libraries, or None if it is unknown."""
     return len(os.listdir("/proc/self/task")) if _PROCFS else None
+
+
+def inherited_attributes() -> list[object]:
+    """Return what a child of this thread would inherit, such as its user, umask, limits and namespaces.
+
+    The list is only for comparisons. It is empty if the system has no procfs.
+    """
+    status = [line for line in read_procfs("thread-self/status").splitlines() if line.startswith(_INHERITED)]
+    if not status:
+        return []
+    links = [os.path.realpath(f"/proc/thread-self/{name}") for name in ("root", "ns/net", "ns/mnt", "ns/uts")]
+    files = [read_procfs(f"self/{name}") for name in ("limits", "cgroup")]
+    return [status, [*map(os.path.basename, links)], files, os.getsid(0), os.getpriority(os.PRIO_PROCESS, 0)]
+
+
+@contextlib.contextmanager
+def working_directory() -> Iterator[int]:
+    """Yield a descriptor of the working directory, even if that is unreadable or deleted. Raises OSError."""
+    descriptor = os.open(".", getattr(os, "O_PATH", os.O_RDONLY))
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def remove_timer_slack() -> None:

@@ -1,0 +1,141 @@
+"""Starts supervisors through this process's fork server (``cluster.fork_server``).
+
+A supervisor gets the caller's current environment and directory. The server cannot pass on the rest of what a process
+inherits, such as its limits or the variables that Python reads at its start. If any of that has changed, a new server
+replaces it. The old one ends after its last supervisor.
+"""
+
+import atexit
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from typing import Final
+
+from quorate import builds
+from quorate.cluster import fork_server
+from quorate.runtime.process import fork, syscalls
+
+_READ_AT_START: Final = (builds.VARIABLE, "PYTHON", "COV", "LANG", "LC_", "TZ", "LD_", "GLIBC_", "MALLOC_", "OPENSSL_")
+"""The prefixes of the variables that take effect when Python starts, or imports a module."""
+
+
+class ForkedSupervisor:
+    """A supervisor that is a child of the fork server. The attributes and methods are those of ``subprocess.Popen``."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self.stdout = channel.makefile("rb", 0)
+
+    def terminate(self) -> None:
+        self._send(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self._send(signal.SIGKILL)
+
+    def _send(self, message: object) -> None:
+        with suppress(OSError):  # it has ended
+            self._channel.sendall(json.dumps(message).encode() + b"\n")
+
+    def wait(self, timeout: float | None = None) -> None:
+        if self in _client.supervisors:
+            hang_up = select.poll()
+            with suppress(ValueError):  # another thread has waited, and closed it
+                hang_up.register(self._channel, 0)
+                if not hang_up.poll(None if timeout is None else timeout * 1000):
+                    raise subprocess.TimeoutExpired("quorate up", timeout or 0)
+            _client.supervisors.discard(self)
+            self._channel.close()  # The descriptor stays open as long as ``stdout`` does.
+
+
+class _Client:
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._socket: socket.socket | None = None
+        self._state: object = None
+        self._servers: list[subprocess.Popen[bytes]] = []
+        self.supervisors: set[ForkedSupervisor] = set()
+        """Those that may be running. A cluster must not stop because its object was collected."""
+        fork.register(self)
+        atexit.register(self._exit)
+
+    def forked(self) -> None:
+        self._lock = threading.Lock()
+        if self._socket is not None:
+            self._socket.close()
+        for server in self._servers:
+            server.poll()  # This marks it as ended, because it is not a child of this process.
+        self._socket, self._servers, self.supervisors = None, [], set()
+
+    def submit(self, state: object, descriptors: list[int], errors: int) -> None:
+        """Send the descriptors to a server that was started in this ``state``."""
+        with self._lock:
+            if self._socket is not None and state == self._state:
+                with suppress(ConnectionError):  # it was killed
+                    socket.send_fds(self._socket, [b"\0"], descriptors)
+                    return
+            self._retire()
+            ours, theirs = _socket_pair()
+            with theirs:
+                self._socket, self._state = ours, state
+                socket.send_fds(ours, [b"\0"], descriptors)
+                command = [sys.executable, "-m", fork_server.__name__, str(theirs.fileno()), str(os.getpid())]
+                # In its own group, it survives Ctrl-C, and can clean up after a SIGKILL of this group.
+                server = subprocess.Popen(
+                    command,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=errors,
+                    pass_fds=[theirs.fileno()],
+                    process_group=0,
+                )
+            self._servers = [*(old for old in self._servers if old.poll() is None), server]
+
+    def _retire(self) -> None:
+        if self._socket is not None:
+            with self._socket:
+                self._socket.shutdown(socket.SHUT_RDWR)
+            self._socket = None
+
+    def _exit(self) -> None:
+        with self._lock:
+            self._retire()
+            # A cluster that is still open runs until this process has ended, because finalizers may use it.
+            if not self.supervisors:
+                for server in self._servers:
+                    server.wait()
+
+
+_client: Final = _Client()
+
+
+def start(request: fork_server.Request, errors: int) -> ForkedSupervisor | None:
+    """Start a supervisor with the standard error ``errors``, or return None if this system cannot. Raises OSError."""
+    if not (attributes := syscalls.inherited_attributes()):
+        return None
+    variables = {name: value for name, value in request.environment.items() if name.startswith(_READ_AT_START)}
+    ours, theirs = _socket_pair()
+    supervisor = ForkedSupervisor(ours)
+    try:
+        with theirs, syscalls.working_directory() as directory:
+            _client.submit((sys.executable, attributes, variables), [theirs.fileno(), errors, directory], errors)
+        supervisor._send(request)
+        _client.supervisors.add(supervisor)
+    except BaseException:
+        with ours, supervisor.stdout:
+            ours.shutdown(socket.SHUT_RDWR)
+        raise
+    return supervisor
+
+
+def _socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return blocking sockets, whatever the application's default timeout is."""
+    pair = socket.socketpair()
+    for end in pair:
+        end.setblocking(True)
+    return pair
