@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import socket
@@ -22,7 +23,7 @@ from quorate.common.time_units import HOUR, MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
 from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run
-from quorate.runtime.net import tls_stream
+from quorate.runtime.net import tls_stream, unix_socket
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
@@ -569,6 +570,84 @@ def test_flood_from_one_address_is_limited_and_released(harness: Harness, member
             assert 0 < len(accepted) < 40
         harness.until(lambda: all(handler.events[-1] == "closed" for handler in accepted))
     listener.close()
+
+
+def test_a_crowd_is_accepted_in_few_turns_and_not_in_one(harness: Harness, tmp_path: Path) -> None:
+    """Each turn of a busy server is long. A unix socket has its connections queued as soon as ``connect`` returns."""
+    turns: list[None] = []
+    accepted: list[tuple[int, Recorder]] = []
+
+    def accept() -> Recorder:
+        accepted.append((len(turns), Recorder()))
+        return accepted[-1][1]
+
+    def count_turns() -> None:
+        turns.append(None)
+        if len(accepted) < 100:
+            harness.loop.call_soon(count_turns)
+
+    path = str(tmp_path / "s")
+    listener = harness.real.listen_locally(path, accept)
+    harness.loop.run_until_complete(asyncio.sleep(0))
+    with contextlib.ExitStack() as crowd:
+        for _ in range(100):
+            crowd.enter_context(unix_socket.connect(path, 20))
+        count_turns()
+        harness.until(lambda: len(accepted) == 100)
+    assert 1 < len({turn for turn, _ in accepted}) <= 10
+    harness.until(lambda: all(handler.reason for _, handler in accepted))
+    listener.close()
+
+
+def test_a_client_waits_while_no_descriptor_is_left(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    class Exhausted(socket.socket):
+        """Fails twice. A real limit would also hit the other threads of this process."""
+
+        def accept(self) -> tuple[socket.socket, object]:
+            attempts.append(None)
+            if len(attempts) <= 2:
+                raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+            return super().accept()
+
+    attempts: list[None] = []
+    server, listening = Recorder(), Exhausted()
+    listening.bind(("127.0.0.1", 0))
+    listener = harness.real.listen_on([listening], lambda: server)
+    with socket.create_connection(listener.address, 20) as client:
+        client.sendall(b"hello")
+        harness.until(lambda: server.data == b"hello")
+    harness.until(lambda: server.reason)
+    assert caplog.messages == [f"cannot accept connections on {listener.address}: too many open files; clients wait"]
+    listener.close()
+
+
+def test_a_closed_listener_removes_only_its_own_socket_file(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    replaced, current = harness.real.listen_locally("s", Recorder), harness.real.listen_locally("s", Recorder)
+    replaced.close()
+    assert os.listdir() == ["s"]
+    current.close()
+    assert os.listdir() == []
+
+
+def test_a_client_that_is_accepted_as_the_listener_closes_gets_no_handler(harness: Harness) -> None:
+    class Closing(Admission):
+        def enter(self, descriptor: int, host: str) -> bool:
+            harness.loop.call_soon(listener.close)
+            return True
+
+        def leave(self, host: str) -> None:
+            left.append(host)
+
+    left: list[str] = []
+    server = Recorder()
+    harness.real._clients = Closing(harness.real.now, 0)
+    listener = harness.env.listen("127.0.0.1", 0, lambda: server)
+    with socket.create_connection(listener.address, 20) as client:
+        harness.until(lambda: _is_closed(client))
+    assert (server.events, left) == ([], ["127.0.0.1"])
 
 
 def _is_closed(client: socket.socket) -> bool:

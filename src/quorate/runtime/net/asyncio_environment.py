@@ -19,7 +19,8 @@ from quorate.common.environment import Handler, next_multiple
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
-from quorate.runtime.net.stream import Stream, address_of, describe_error
+from quorate.runtime.net.listener import StreamListener
+from quorate.runtime.net.stream import Stream, describe_error
 from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
@@ -44,31 +45,6 @@ class SocketOptions(NamedTuple):
     """SO_RCVBUF of accepted connections, in bytes."""
     outgoing_receive_buffer: int = 0
     """SO_RCVBUF of outgoing connections, in bytes."""
-
-
-class _Listener:
-    """The listening sockets of one port, one for each address."""
-
-    def __init__(self, sockets: list[socket.socket]) -> None:
-        self._sockets = sockets
-        self._servers: list[asyncio.Server] = []
-        self._closed = False
-        self.address = address_of(sockets[0].getsockname())
-
-    async def serve(self, loop: asyncio.AbstractEventLoop, make: Callable[[], Stream], backlog: int) -> None:
-        for sock in self._sockets:
-            if not self._closed:
-                create = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
-                self._servers.append(await create(make, sock=sock, backlog=backlog))
-        if self._closed:
-            self.close()
-
-    def close(self) -> None:
-        self._closed = True
-        for server in self._servers:
-            server.close()
-        for sock in self._sockets:
-            sock.close()
 
 
 class _Timer:
@@ -182,7 +158,7 @@ class AsyncioEnvironment:
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
-    ) -> _Listener:
+    ) -> StreamListener:
         """Accept connections. An empty ``host`` means all IPv4 and IPv6 addresses, and port 0 means any free port."""
         backlog = backlog or self.socket_options.backlog or BACKLOG
         sockets = _bind(host, port, backlog)
@@ -198,30 +174,20 @@ class AsyncioEnvironment:
         backlog: int = BACKLOG,
         *,
         members: bool = False,
-    ) -> _Listener:
+    ) -> StreamListener:
         """Accept connections on sockets that are already bound, such as inherited ones."""
-        listener = _Listener(sockets)
-        admission = self._members if members else self._clients
 
         def make() -> Stream:
             if self._accepting is None:
-                return Stream(accept, admission)
-            return TlsStream(
-                accept,
-                self._accepting,
-                admission=admission,
-                allow_plaintext=self._plain_too,
-                check_client=self._check_client,
-            )
+                return Stream(accept)
+            return TlsStream(accept, self._accepting, allow_plaintext=self._plain_too, check_client=self._check_client)
 
-        self._start(listener.serve(self.loop, make, backlog))
-        return listener
+        admission = self._members if members else self._clients
+        return StreamListener(self.loop, self._start, sockets, backlog, make, admission)
 
-    def listen_locally(self, path: str, accept: Callable[[], Handler]) -> _Listener:
+    def listen_locally(self, path: str, accept: Callable[[], Handler]) -> StreamListener:
         """Accept connections on a unix socket that only this user can access. Raises UsageError."""
-        listener = _Listener([unix_socket.bind(path)])
-        self._start(listener.serve(self.loop, lambda: Stream(accept), BACKLOG))
-        return listener
+        return StreamListener(self.loop, self._start, [unix_socket.bind(path)], BACKLOG, lambda: Stream(accept), None)
 
     def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self._start(self._connect(host, port, handler, timeout))
@@ -261,10 +227,11 @@ class AsyncioEnvironment:
 
         self._start(look_up())
 
-    def _start(self, work: "asyncio._CoroutineLike[None]") -> None:
+    def _start(self, work: "asyncio._CoroutineLike[None]") -> "asyncio.Task[None]":
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def close(self) -> None:
         """Cancel the lookups and connection attempts that are in progress."""

@@ -28,7 +28,8 @@ from quorate.common.disk import File
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.listener import StreamListener
 from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, confirm, crash_if_due, refund
 from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
@@ -432,7 +433,7 @@ class FaultyEnvironment(AsyncioEnvironment):
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
-    ) -> _Listener:
+    ) -> StreamListener:
         def gated() -> Handler:
             if framed := self.faults.rules.parsers.get(port):
                 return _FramedProxy(self.faults, accept(), *framed)

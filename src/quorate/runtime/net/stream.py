@@ -17,7 +17,6 @@ from quorate.common.disk import File
 from quorate.common.environment import Handler
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.sendfile import FileSender
 from quorate.runtime.process import syscalls
 from quorate.runtime.tls.context import describe_ssl_error
@@ -46,12 +45,10 @@ def _discard(data: bytes) -> None:
 class Stream(asyncio.BaseProtocol):
     """One connection: an asyncio protocol on one side, and a ``Connection`` on the other."""
 
-    def __init__(self, accept: Callable[[], Handler], admission: Admission | None = None) -> None:
-        """Create a stream. ``admission`` may reject an incoming connection."""
+    def __init__(self, accept: Callable[[], Handler]) -> None:
         self._accept = accept
-        self._admission = admission
-        self._entered = False
-        """True while the connection counts against ``admission``."""
+        self.released: Callable[[], None] | None = None
+        """Called once when the connection has ended, for admission control."""
         self._handler: Handler | None = None
         self._transport: asyncio.Transport | None = None
         self._closed = False
@@ -83,11 +80,6 @@ class Stream(asyncio.BaseProtocol):
         self.peer = address_of(stream.get_extra_info("peername"))
         self.local = address_of(stream.get_extra_info("sockname"))
         sock = stream.get_extra_info("socket")
-        if self._admission is not None:
-            self._entered = self._admission.enter(sock.fileno(), self.peer[0])
-            if not self._entered:
-                self.abort()
-                return
         try:
             if sock.family != socket.AF_UNIX:
                 _set_up(sock)
@@ -153,9 +145,9 @@ class Stream(asyncio.BaseProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._closed = True
         self._cancel_timer()
-        if self._entered and self._admission is not None:
-            self._entered = False
-            self._admission.leave(self.peer[0])
+        released, self.released = self.released, None
+        if released is not None:
+            released()
         self._stop_sending()
         handler = self._handler
         self._handler = None

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from quorate.common.environment import Handler
 from quorate.common.time_units import SECOND
-from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.stream import Stream, describe_error
 
 HANDSHAKE_TIMEOUT = 10 * SECOND
@@ -37,7 +36,6 @@ class TlsStream(Stream):
         context: ssl.SSLContext,
         *,
         server: str | None = None,
-        admission: Admission | None = None,
         allow_plaintext: bool = False,
         check_client: ClientCheck | None = None,
     ) -> None:
@@ -47,11 +45,10 @@ class TlsStream(Stream):
             accept: Creates the connection's handler.
             context: The TLS settings and certificates.
             server: The host name for an outgoing connection, or None for an incoming one.
-            admission: The admission control for an incoming connection, or None.
             allow_plaintext: Whether the client may use plain TCP instead.
             check_client: The last step of the handshake, if the client has presented a certificate.
         """
-        super().__init__(accept, admission)
+        super().__init__(accept)
         self._context = context
         self._check_client = check_client
         self._checking: asyncio.Task[None] | None = None

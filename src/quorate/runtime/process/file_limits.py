@@ -2,7 +2,7 @@
 
 Clients must not use up all descriptors: a member stops if its log cannot open the next file, and is isolated if it
 cannot connect to its peers. So clients are rejected when ``RESERVED`` or fewer descriptors are left, and connections to
-member ports when half as many are left. Many clients may connect at once, before the first can be rejected. For that
+member ports when half as many are left. Files and outgoing connections may still use up the rest. For that
 case, a few descriptors are held open as a reserve for files.
 """
 
