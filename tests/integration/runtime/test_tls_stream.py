@@ -292,3 +292,38 @@ def test_a_certificate_for_another_host_is_refused_in_one_line(
     assert server.events == []
     assert "expected one of member.example" in caplog.text
     assert "AttributeError" not in caplog.text
+
+
+def test_the_buffers_of_openssl_stay_small_during_a_large_message(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A memory BIO never shrinks, so its peak is the cost of an idle connection."""
+    peaks: list[int] = []
+
+    class Measured:
+        """Notes what both buffers hold around each call of OpenSSL."""
+
+        def __init__(self, connection: tls_stream.TlsStream) -> None:
+            self.tls, self.buffers = connection._tls, (connection._incoming, connection._outgoing)
+
+        def __getattr__(self, name: str) -> Callable[..., object]:
+            def call(*arguments: object) -> object:
+                peaks.extend(buffer.pending for buffer in self.buffers)
+                result = getattr(self.tls, name)(*arguments)
+                peaks.extend(buffer.pending for buffer in self.buffers)
+                return result
+
+            return call
+
+    harness.env = harness.real.secured(ACCEPTING, CONNECTING)
+    client, server = Recorder(), Recorder()
+    harness.pair(client, server)
+    assert isinstance(server.connection, tls_stream.TlsStream)
+    monkeypatch.setattr(server.connection, "_tls", Measured(server.connection))
+    message = CONTENT[: 1 << 20]
+    client.connection.write(message)
+    server.connection.write(message)
+    harness.until(lambda: client.data == server.data == message)
+    assert max(peaks) < 40_000
+    client.connection.close()
+    harness.until(lambda: client.reason and server.reason)

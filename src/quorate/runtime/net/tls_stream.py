@@ -20,8 +20,8 @@ _HANDSHAKE: Final = b"\x16"
 """The first byte of every TLS connection."""
 _RECORD: Final = 1 << 14
 """The maximum plaintext size of a record (RFC 8446, 5.1). A read of this size leaves nothing buffered in OpenSSL."""
-_CHUNK_BYTES: Final = 8 * _RECORD
-"""The most that is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
+_CHUNK_BYTES: Final = 2 * _RECORD
+"""The most that is encrypted or decrypted at once. OpenSSL's buffers never shrink, even while a connection is idle."""
 
 ClientCheck = Callable[[dict[str, Any], str], Awaitable[None]]
 """Takes a client's verified certificate and its IP address, and raises ssl.SSLError to refuse the client."""
@@ -144,16 +144,18 @@ class TlsStream(Stream):
         if tls is None:
             Stream.data_received(self, incoming.read() + data)
             return
-        incoming.write(data)
         records = []
         ended = False
         try:
-            while incoming.pending and not ended:
-                record = tls.read(_RECORD)
-                records.append(record)
-                ended = not record
-        except ssl.SSLWantReadError:
-            self._flush()
+            for start in range(0, len(data) or 1, _CHUNK_BYTES):
+                incoming.write(data if len(data) <= _CHUNK_BYTES else memoryview(data)[start : start + _CHUNK_BYTES])
+                try:
+                    while incoming.pending and not ended:
+                        record = tls.read(_RECORD)
+                        records.append(record)
+                        ended = not record
+                except ssl.SSLWantReadError:
+                    self._flush()
         except ssl.SSLZeroReturnError:
             ended = True
         except ssl.SSLError as error:
