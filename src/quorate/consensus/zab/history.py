@@ -10,9 +10,13 @@ first entry has counter 1.
 
 from collections import deque
 from collections.abc import Iterator
+from typing import Final
 
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import LocalProtocolError
+
+WINDOW_BYTES: Final = 64 << 20
+"""The limit on the payloads in the window. Without it, 500 entries of 1 MB would stay in memory."""
 
 
 def follows(previous: int, zxid: int) -> bool:
@@ -25,18 +29,19 @@ def follows(previous: int, zxid: int) -> bool:
 class History:
     """The entries that a member holds in memory."""
 
-    __slots__ = ("_limit", "_tail", "_window", "base", "committed", "last")
+    __slots__ = ("_limit", "_tail", "_window", "_window_bytes", "base", "committed", "last")
 
     def __init__(self, base: int, tail: list[ZabEntry], limit: int) -> None:
         """Create a history from the zxid of the service's state and the entries after it.
 
-        ``limit`` is the number of committed entries to keep.
+        ``limit`` is the number of committed entries to keep, as long as they fit into ``WINDOW_BYTES``.
         """
         self.base = base
         self.committed = base
         self.last = tail[-1].zxid if tail else base
         self._limit = limit
-        self._window: deque[ZabEntry] = deque(maxlen=limit)
+        self._window: deque[ZabEntry] = deque()
+        self._window_bytes = 0
         self._tail = list(tail)
 
     def append(self, entry: ZabEntry) -> None:
@@ -62,13 +67,15 @@ class History:
             committed = tail[:count]
             del tail[:count]
         self.committed = zxid
-        # Find the last entry that drops out of the window.
-        index = len(committed) - self._limit - 1
-        if index >= 0:
-            self.base = committed[index].zxid
-        elif index + len(window) >= 0:
-            self.base = window[index].zxid
         window.extend(committed)
+        size = self._window_bytes
+        for entry in committed:
+            size += len(entry.payload)
+        while len(window) > self._limit or size > WINDOW_BYTES:
+            dropped = window.popleft()
+            size -= len(dropped.payload)
+            self.base = dropped.zxid
+        self._window_bytes = size
         return committed
 
     def truncate(self, zxid: int) -> int:

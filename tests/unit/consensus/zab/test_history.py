@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.zab.harness import entries, entry, zxid
 
-from quorate.consensus.zab.history import History, follows
+from quorate.consensus.zab.history import WINDOW_BYTES, History, follows
+from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import LocalProtocolError
 
 
@@ -107,6 +108,18 @@ def test_every_entry_after_the_base_is_available(batch: int) -> None:
         history.commit(zxid(1, last))
         base = max(last - 3, 0)
         assert (history.base, history.after(history.base)) == (zxid(1, base), entries(1, base + 1, 12))
+
+
+@pytest.mark.parametrize("batch", [1, 3, 12])
+def test_the_window_is_also_limited_by_its_bytes(batch: int) -> None:
+    payload = bytes(WINDOW_BYTES // 4)
+    logged = [ZabEntry(zxid(1, counter), payload) for counter in range(1, 13)]
+    history = History(zxid(1, 0), logged, 500)
+    for last in range(batch, 13, batch):
+        history.commit(zxid(1, last))
+        base = max(last - 4, 0)
+        assert history.base == zxid(1, base)
+        assert [entry.zxid for entry in history.after(history.base)] == [entry.zxid for entry in logged[base:]]
 
 
 def test_a_zxid_between_two_epochs_is_not_in_the_history() -> None:
