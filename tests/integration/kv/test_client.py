@@ -43,7 +43,7 @@ from quorate.testing import Kv, KvService
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=Kv(3, config={"history": 200})) as running:
+    with running_cluster(kv=Kv(3, config={"history": 200, "history_mib": 2})) as running:
         yield running.kv
 
 
@@ -121,6 +121,20 @@ def test_reading_compacted_revision_raises(kv: Client) -> None:
         kv.get("k", revision=item.modified)
     with pytest.raises(CompactedError):
         next(kv.watch(after=item.modified))
+
+
+def test_large_values_shorten_the_history(kv: Client) -> None:
+    kv.put("k", b"")
+    item = kv.get("k")
+    assert item is not None
+    kv.compact(item.modified)
+    for _ in range(40):
+        kv.put("other", bytes(100_000))
+    with pytest.raises(CompactedError):
+        kv.get("k", revision=item.modified)
+    last = kv.get("other")
+    assert last is not None
+    assert kv.get("other", revision=last.modified - 1) is not None
 
 
 def test_manual_compaction(cluster: KvService, kv: Client) -> None:

@@ -22,7 +22,7 @@ from tests.support.processes import wait_until
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.client.errors import CompactedError
 from quorate.kv.client.sync import Client
-from quorate.kv.server.retention import DECISION_LOG_BYTES
+from quorate.kv.server.retention import HISTORY_BYTES
 from quorate.testing import KvService
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import replace
@@ -451,7 +451,7 @@ def test_store_compacts_the_history_of_large_registers(store: KvService) -> None
         first = client.get("first")
         assert first is not None
         log, value = KvLog(client, "large"), bytes(REGISTER_BYTES_MAX)
-        writes = 3 * DECISION_LOG_BYTES // REGISTER_BYTES_MAX
+        writes = 2 * HISTORY_BYTES // REGISTER_BYTES_MAX
         for version in range(writes):
             assert do(log, "write_register", "events", "a", version, value)
 

@@ -9,6 +9,7 @@ from tests.unit.kv.machines import commit
 
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
+from quorate.kv.server.retention import HISTORY_BYTES
 from quorate.kv.server.watches import PROGRESS, Watch, Watches
 from quorate.kv.store.mvcc import MvccStore
 
@@ -115,7 +116,7 @@ def test_idle_watch_receives_progress_notifications() -> None:
     for _ in range(2 * PROGRESS):
         item = put(store, b"a")
         watches.publish(store.revision, [item])
-        watches.progress(store.revision)
+        watches.progress(store, HISTORY_BYTES)
     assert reader.seen == []
     assert reader.revision == 2 * PROGRESS
 

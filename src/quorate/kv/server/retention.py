@@ -2,42 +2,28 @@
 
 from typing import Final
 
-from quorate.kv.protocol.commands import RESERVED
 from quorate.kv.store.mvcc import MvccStore
 
-DECISION_LOG_BYTES: Final = 32 << 20
-"""The history keeps between one and two times this size of the decision log's values, however few revisions that is.
-
-Each transaction with Kafka writes its events there, and nothing reads them at a past revision.
-"""
-_SCAN_MIN: Final = 16
-_SCAN_MAX: Final = 1000
-"""The bounds on the revisions whose sizes are added up at a time. A new leader does not count the whole history."""
+HISTORY_BYTES: Final = 32 << 20
+"""The default limit on the memory of replaced and deleted values."""
+_REVISIONS_MIN: Final = 8
+"""The revisions that are kept whatever their size, so that one large deletion does not end every lagging watch."""
 
 
-class Retention:
-    """Keeps between one and two times ``history`` revisions, or all of them if ``history`` is 0."""
+def compaction_due(store: MvccStore, revisions: int, size: int) -> int:
+    """Return the revision to compact to now, or 0.
 
-    def __init__(self, history: int) -> None:
-        self._history = history
-        self._scanned = 0
-        self._mark = 0
-        """The revision since which ``_bytes`` were written to the decision log."""
-        self._bytes = 0
-
-    def due(self, store: MvccStore) -> int:
-        """Return the revision to compact to now, or 0."""
-        if not self._history:
-            return 0
-        revision = store.revision
-        if revision - store.compacted > 2 * self._history:
-            return revision - self._history
-        if abs(revision - self._scanned) < _SCAN_MIN:
-            return 0
-        changes = store.changes_after(max(self._scanned, store.compacted, revision - _SCAN_MAX))
-        self._bytes += sum([len(item.value) for item in changes if item.key.startswith(RESERVED)])
-        self._scanned = revision
-        if self._bytes < DECISION_LOG_BYTES:
-            return 0
-        mark, self._mark, self._bytes = self._mark, revision, 0
-        return mark if store.compacted < mark < revision else 0
+    Args:
+        store: The leader's store.
+        revisions: Between one and two times this many revisions are kept. With 0, nothing is compacted.
+        size: While the history has more bytes than this, the older half of its revisions is compacted.
+    """
+    kept = store.revision - store.compacted
+    if not revisions:
+        return 0
+    if kept > 2 * revisions:
+        return store.revision - revisions
+    # The size says nothing about the readable history until the last compaction has freed its items.
+    if store.history_bytes > size and kept >= 2 * _REVISIONS_MIN and store.reclaimed:
+        return store.revision - kept // 2
+    return 0

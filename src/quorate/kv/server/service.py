@@ -23,7 +23,7 @@ from quorate.kv.protocol.commands import Command
 from quorate.kv.server.barrier import ReadBarrier
 from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.fair_queue import FairQueue
-from quorate.kv.server.retention import Retention
+from quorate.kv.server.retention import HISTORY_BYTES, compaction_due
 from quorate.kv.server.watches import Watch, Watches
 from quorate.kv.store.mvcc import MvccStore
 from quorate.kv.store.snapshot import Restorer, snapshot
@@ -61,7 +61,14 @@ class _Batch:
 class KvService:
     """The store's service on one member."""
 
-    def __init__(self, env: Environment, replica: LogReplica, history: int, flushed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        replica: LogReplica,
+        history: int,
+        flushed: Callable[[], None],
+        history_bytes: int = HISTORY_BYTES,
+    ) -> None:
         """Create the service.
 
         Args:
@@ -69,6 +76,7 @@ class KvService:
             replica: The replicated log.
             history: The number of revisions that compaction keeps, or 0 to keep all.
             flushed: Called when the responses of a batch are ready.
+            history_bytes: The size of the history above which it keeps fewer revisions.
         """
         self.env = env
         self.replica = replica
@@ -87,7 +95,8 @@ class KvService:
         self.proposed_commands = 0
         """The number of commands that this member has proposed. The next field counts their batches."""
         self.proposed_batches = 0
-        self._retention = Retention(history)
+        self._history = history
+        self._history_bytes = history_bytes
         self._flushed = flushed
         self._gathered: list[bytes] = []
         self._commands: list[Command] = []
@@ -334,7 +343,7 @@ class KvService:
     def flush(self) -> None:
         if self.replica.leading:
             self._run_leader_tasks()
-        self.watches.progress(self.machine.store.revision)
+        self.watches.progress(self.machine.store, self._history_bytes)
         self._schedule_background()
         self._flushed()
 
@@ -407,7 +416,9 @@ class KvService:
         for command in self.expiry.due(now):
             self.submit(command, _ignore_result)
         store = self.machine.store
-        if self._compacting <= store.compacted and (revision := self._retention.due(store)):
+        if self._compacting <= store.compacted and (
+            revision := compaction_due(store, self._history, self._history_bytes)
+        ):
             self._compacting = revision
             body = commands.numbers_body([self._compacting])
             self.submit(commands.pack_command(commands.COMPACT, body), _ignore_result)

@@ -18,6 +18,8 @@ from quorate.kv.store.mvcc import MvccStore
 
 PROGRESS = 1000
 """An idle watch gets a progress notification after this many revisions, to resume from after a reconnect."""
+_PROGRESS_SHARE = 4
+"""It also gets one when the history has grown by its size limit divided by this, because large values shorten it."""
 _PROGRESS_CHECK = 100
 """The number of revisions between two searches for idle watches."""
 CATCH_UP_ITEMS = 1000
@@ -71,6 +73,8 @@ class Watches:
         """The watches that wait for their next chunk."""
         self._budget = TURN_ITEMS
         self._progress_checked = 0
+        self._history_bytes = 0
+        """The smallest size of the history since all idle watches were notified."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -169,13 +173,18 @@ class Watches:
                 if positions := order[bisect_left(keys, watch.start) : stop]:
                     matched[watch] = [changes[at] for at in sorted(positions)]
 
-    def progress(self, revision: int) -> None:
-        """Send a progress notification to the watches that have been idle for ``PROGRESS`` revisions."""
-        if revision - self._progress_checked < _PROGRESS_CHECK:
-            return
+    def progress(self, store: MvccStore, history_limit: int) -> None:
+        """Notify idle watches before a compaction passes them. ``history_limit`` is the history's limit in bytes."""
+        revision, size = store.revision, store.history_bytes
+        if size - self._history_bytes >= history_limit // _PROGRESS_SHARE:
+            self._history_bytes, idle = size, 1
+        else:
+            self._history_bytes, idle = min(self._history_bytes, size), PROGRESS
+            if revision - self._progress_checked < _PROGRESS_CHECK:
+                return
         self._progress_checked = revision
         for watch in list(self._all):
-            if not watch.behind and revision - watch.after >= PROGRESS:
+            if not watch.behind and revision - watch.after >= idle:
                 self._deliver(watch, revision, ())
 
     def _deliver(self, watch: Watch, revision: int, changes: Sequence[StoredItem]) -> None:

@@ -22,6 +22,8 @@ _STEP_ITEMS: Final = 5000
 """The number of items that one step of ``restored`` or ``release`` handles."""
 _RUN_REVISIONS: Final = 16
 """The number of consecutive revisions whose changes are sorted together when a snapshot is restored."""
+_ITEM_BYTES: Final = 200
+"""The approximate memory of an item without its key and value."""
 _MODIFIED: Final = attrgetter("modified")
 
 
@@ -94,14 +96,27 @@ class MvccStore:
         revision: The revision of the last change.
         compacted: The oldest revision that can be read.
         current: The current item of each existing key.
+        history_bytes: The approximate memory of the replaced items and tombstones that have not been reclaimed.
     """
 
-    __slots__ = ("_changes", "_history", "_index", "_pinned", "_restored", "_runs", "compacted", "current", "revision")
+    __slots__ = (
+        "_changes",
+        "_history",
+        "_index",
+        "_pinned",
+        "_restored",
+        "_runs",
+        "compacted",
+        "current",
+        "history_bytes",
+        "revision",
+    )
 
     def __init__(self) -> None:
         self.revision = 0
         self.compacted = 0
         self.current: dict[bytes, StoredItem] = {}
+        self.history_bytes = 0
         self._history: dict[bytes, list[StoredItem]] = {}
         """Each key's replaced items and tombstones, oldest first."""
         self._index = KeyIndex()
@@ -143,6 +158,8 @@ class MvccStore:
             else:
                 history.append(before)
                 history.append(item)
+        if before is not None:
+            self.history_bytes += _size(before) if item.version else _size(before) + _size(item)
         self._changes.append(item)
         return before
 
@@ -158,12 +175,14 @@ class MvccStore:
         before = self.current.pop(key, None)
         if before is not None:
             self._history.setdefault(key, []).append(before)
+            self.history_bytes += _size(before)
         elif key not in self._history:
             self._index.add(key)
         if item.version:
             self.current[key] = item
         else:
             self._history.setdefault(key, []).append(item)
+            self.history_bytes += _size(item)
 
     def restored(self) -> bool:
         """Take a step of rebuilding the list of changes, after the last ``restore``. Return whether it is complete."""
@@ -253,9 +272,14 @@ class MvccStore:
         self.reclaim()
 
     @property
+    def reclaimed(self) -> bool:
+        """True if the memory of all compacted revisions has been freed."""
+        return not self._changes or self._changes[0].modified > self.compacted
+
+    @property
     def reclaimable(self) -> bool:
         """True if ``reclaim`` has work to do."""
-        return not self._pinned and bool(self._changes) and self._changes[0].modified <= self.compacted
+        return not self._pinned and not self.reclaimed
 
     def reclaim(self) -> None:
         """Free a bounded number of the items that are needed only to read compacted revisions."""
@@ -271,10 +295,11 @@ class MvccStore:
         item = self.current.get(key)
         if history is None:
             return
-        if item is not None and item.modified <= self.compacted:
-            del self._history[key]
-            return
-        del history[: _first_readable(history, self.compacted)]
+        superseded = item is not None and item.modified <= self.compacted
+        count = len(history) if superseded else _first_readable(history, self.compacted)
+        for at in range(count):
+            self.history_bytes -= _size(history[at])
+        del history[:count]
         if not history:
             del self._history[key]
             if item is None:
@@ -339,6 +364,10 @@ class MvccStore:
         if item is not None and item.modified <= revision:
             items.append(item)
         return items[_first_readable(items, compacted) :]
+
+
+def _size(item: StoredItem) -> int:
+    return _ITEM_BYTES + len(item.key) + len(item.value)
 
 
 def _first_readable(items: list[StoredItem], compacted: int) -> int:

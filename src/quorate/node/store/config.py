@@ -41,6 +41,7 @@ from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consensus.paxos.settings import ELECTION_TIMEOUT, default_heartbeat
 from quorate.errors import ConfigError
 from quorate.kv.protocol.wire import ADDRESS_NAMES
+from quorate.kv.server.retention import HISTORY_BYTES
 
 CLIENT_CERTIFICATES: Final = ("none", "optional", "required")
 
@@ -75,6 +76,8 @@ class KvConfig(NamedTuple):
     journal_segment_mib: int = 64
     history: int = 10_000
     """The number of revisions that are kept for historical reads and watches."""
+    history_mib: int = HISTORY_BYTES >> 20
+    """The size of their replaced and deleted values above which fewer are kept."""
     listen: Mapping[str, str] = {}
     tls: TlsConfig | None = None
     hosts: Sequence[str] = ()
@@ -172,6 +175,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         snapshot_mib=table.number("snapshot_mib", 1, 1 << 16, default.snapshot_mib),
         journal_segment_mib=table.number("journal_segment_mib", 1, 1024, default.journal_segment_mib),
         history=table.number("history", 0, 1 << 40, default.history),
+        history_mib=table.number("history_mib", 1, 1 << 20, default.history_mib),
         listen=_listen(table.table("listen")) if table.has("listen") else {},
         tls=tls,
     )

@@ -106,7 +106,9 @@ class StorePart:
         env.advanced.append(self.kv_server.service.age)
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
-        service = self.kv_server.service = KvService(env, replica, self._config.history, self.kv_server.flush)
+        service = self.kv_server.service = KvService(
+            env, replica, self._config.history, self.kv_server.flush, self._config.history_mib << 20
+        )
         return service
 
     def _role_changed(self) -> None:

@@ -43,7 +43,7 @@ SEED = soaking.seed("QUORATE_CHAOS_SEED")
 TIMEOUT = 60.0
 MIN_PROGRESS = 200
 """The number of writes to be acknowledged between two faults, and during each fault."""
-SETTINGS = "heartbeat_ms = 30\nelection_timeout_ms = 1500\nhistory = 1000000\nsnapshot_mib = 1\n"
+SETTINGS = "heartbeat_ms = 30\nelection_timeout_ms = 1500\nhistory = 1000000\nhistory_mib = 1024\nsnapshot_mib = 1\n"
 """A busy machine may stall a member for a second, which must not cause an election."""
 NEVER_LOGGED = ("Traceback (most recent call last)", "internal error; stopping this member")
 WORKERS = [(single_keys, 4), (transactions, 4), (incrementing, 3), (watching, 2)]
