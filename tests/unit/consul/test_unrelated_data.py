@@ -1,4 +1,4 @@
-"""After a change, a read of the catalog handles only the records that it returns. The cluster is simulated."""
+"""A read of the catalog or of keys handles only the records that it returns. The cluster is simulated."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -13,6 +13,8 @@ from quorate.consul.dns.protocol import Lookup
 from quorate.consul.dns.server import DnsServer
 from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.store.mvcc import MvccStore
 from quorate.registry.state.records import Instance, Node
 
 OTHERS = 60
@@ -74,6 +76,32 @@ def test_read_after_a_change_handles_few_records(
         monkeypatch.setattr(kind, "__getattribute__", counted, raising=False)
     read()
     assert len(handled) < OTHERS / 3
+
+
+def test_list_with_a_separator_skips_the_keys_in_folders(
+    servers: VirtualServers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = [*[f"t/{number:03}" for number in range(100)], "t/a", "t/a/", "t/a0", "t/b/", "t/c/"]
+    keys = [*names[:-2], *[f"t/{folder}/{number}" for folder in "ab" for number in range(400)], "t/c/d/e", "u"]
+    for start in range(0, len(keys), 64):
+        servers.put("txn", [{"KV": {"Verb": "set", "Key": key}} for key in keys[start : start + 64]])
+    read, original = list[StoredItem](), MvccStore.range
+
+    def counted(store: MvccStore, *args: Any) -> tuple[list[StoredItem], bytes]:
+        page, following = original(store, *args)
+        read.extend(page)
+        return page, following
+
+    monkeypatch.setattr(MvccStore, "range", counted)
+    assert servers.get("kv/t/?keys&separator=/") == names
+    assert len(read) < 250
+    # A change of a skipped key still ends a blocking query.
+    for method in ("DELETE", "PUT"):
+        index = servers.catalogs[1].registry.service.machine.store.revision
+        waiting = servers.send(1, "GET", f"/v1/kv/t/?keys&separator=/&index={index}")
+        servers.request(1, method, "/v1/kv/t/b/99")
+        servers.advance(1)
+        assert waiting.json == names
 
 
 def test_searches_follow_each_change(servers: VirtualServers) -> None:

@@ -15,11 +15,15 @@ from quorate.consul.kv.json import PUT_OPTIONS, items_body, key_name, known_leas
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Result
+from quorate.kv.store.mvcc import MvccStore
 from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))
 """The headers that keep a browser from running a raw value as a page."""
+_PAGE_SIZE = 64
+"""The number of keys after which a list with a separator skips the rest of a folder."""
 
 
 class KvEndpoint:
@@ -92,14 +96,14 @@ class KvEndpoint:
         all_seen = authorizer.allows_prefix("key", key_name(start))
         service = self._backend.service
         store = service.machine.store
-        items, _ = store.range(start, end, store.revision, 0)
+        if keys_only and separator and all_seen:
+            items = _skipping_folders(store, start, end, separator)
+        else:
+            items, _ = store.range(start, end, store.revision, 0)
         empty[0] = not items
         found = [item for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
         total = len(items)
-        if items:
-            index = store.last_change(start, end, max(item.modified for item in items))
-        else:
-            index = store.last_change(b"", b"", 1)
+        index = store.last_change(start, end, 1) if items else store.last_change(b"", b"", 1)
         leaderless_ms = service.leaderless_ms
 
         def make() -> bytes:
@@ -174,6 +178,18 @@ def _no_conflict(request: Request, *names: str) -> None:
     """Raise HttpError if more than one of these parameters is present."""
     if sum(has(request, name) for name in names) > 1:
         raise HttpError(400, f"Conflicting flags: {urlencode(sorted(request.query))}")
+
+
+def _skipping_folders(store: MvccStore, prefix: bytes, end: bytes, separator: bytes) -> list[StoredItem]:
+    """Return the items with a prefix, but only the first few of each folder that ``_keys`` cuts to one name."""
+    items, following = store.range(prefix, end, store.revision, _PAGE_SIZE)
+    while following:
+        last = items[-1].key
+        if (at := last.find(separator, len(prefix))) >= 0:
+            following = max(following, prefix_end(last[: at + len(separator)]))
+        page, following = store.range(following, end, store.revision, _PAGE_SIZE)
+        items += page
+    return items
 
 
 def _keys(keys: list[bytes], prefix: bytes, separator: bytes) -> list[str]:
