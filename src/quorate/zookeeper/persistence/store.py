@@ -50,6 +50,11 @@ _log = logging.getLogger(__name__)
 
 _PAUSE_FACTOR: Final = 2
 """While the member serves, the snapshot writer pauses this many times as long as it works."""
+_REPLAYED_BYTES: Final = 192 << 20
+_REPLAYED_TREES: Final = 4
+"""A restart reads the log since the last snapshot into memory. So ``snap_size`` is lowered to ``_REPLAYED_BYTES``, or
+to this many times the size of the tree if that is more, which keeps snapshots a small part of all writes.
+"""
 
 
 class StoreSettings:
@@ -217,8 +222,9 @@ class Store:
             check(found, recovered)
         self.snapshot_zxid = found.snapshot_zxid
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
-        self._reset_due()
+        self._reset_due(found.tree)
         self._txns_at -= len(found.tail)
+        self._bytes_at -= sum([len(entry.payload) for entry in found.tail])
         if found.snapshot_zxid < 0:
             self.make_snapshot_due()  # a log without a snapshot is trusted only once
         later = [*found.creation, *([] if pairing is None else pairing.steps)]
@@ -458,7 +464,7 @@ class Store:
         def installed(error: StorageError | None) -> None:
             if error is None:
                 self._snapshot_done(zxid, started_at)
-                self._reset_due()
+                self._reset_due(tree)
             finished(error)
 
         self._writer_of(tree, temporary, 0, written).start()
@@ -505,7 +511,7 @@ class Store:
         if self._writer is not None or self._exclusive or self._error is not None or zxid <= self.snapshot_zxid:
             self._end_later(done, self._error)
             return
-        self._reset_due()
+        self._reset_due(tree)
         try:
             self.check_room(tree)
         except StorageError as error:
@@ -567,7 +573,7 @@ class Store:
             self._writer.cancel()
             self._writer = None
 
-    def _reset_due(self) -> None:
+    def _reset_due(self, tree: DataTree) -> None:
         log = self._txn_log
         half = self._settings.snap_count // 2
         self._txns_at = log.appended_txns
@@ -575,7 +581,8 @@ class Store:
         # The thresholds are random, so that the members of an ensemble do not take snapshots at the same time.
         self._txns_due = half + self._env.random.randrange(half)
         half = max(self._settings.snap_size // 2, 1)
-        self._bytes_due = half + self._env.random.randrange(half)
+        limit = min(2 * half, max(_REPLAYED_BYTES, _REPLAYED_TREES * size_of(tree)))
+        self._bytes_due = (half + self._env.random.randrange(half)) * limit // (2 * half)
 
     # ---- sizes, for monitoring
 

@@ -351,6 +351,28 @@ class TestSnapshots:
                 session.append(create(zxid, b"d" * 9_900))
             assert 5 <= zxid <= 10
 
+    @pytest.mark.patches
+    @pytest.mark.parametrize(("tree_bytes", "least", "most"), [(0, 5, 11), (100_000, 20, 42)])
+    def test_the_log_that_a_restart_reads_is_limited_by_the_size_of_the_tree(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tree_bytes: int, least: int, most: int
+    ) -> None:
+        monkeypatch.setattr("quorate.zookeeper.persistence.store._REPLAYED_BYTES", 100_000)
+        with Session(tmp_path, StoreSettings(preallocate=0)) as session:
+            tree, first = session.recover().tree, create(1, bytes(tree_bytes))
+            session.append(first)
+            apply(tree, [first])
+            session.store.take_snapshot(tree, lambda _: None)
+            session.settle()
+            for zxid in range(2, most + 2):
+                session.append(create(zxid, b"d" * 9_900))
+                assert zxid > least or not session.store.should_snapshot(zxid)
+            assert session.store.should_snapshot(most + 1)
+            session.settle()
+        with Session(tmp_path, StoreSettings(preallocate=0)) as session:
+            session.recover()
+            session.settle()
+            assert session.store.should_snapshot(most + 1), "the recovered log counts"
+
     def test_forced_snapshot(self, tmp_path: Path) -> None:
         """A new leader forces a snapshot. It is due only if there are new transactions, even during another
         snapshot.
