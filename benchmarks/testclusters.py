@@ -44,6 +44,7 @@ def test_an_order(kafka, number):
     kafka.create_topic("orders", partitions=1)
     if {kills}:
         kafka.leader_of("orders").kill()
+        kafka.leader_of("orders")  # librdkafka would ask for the new leader only after a second
     # Without a dead broker's address, the clients do not wait before they try another one.
     config = {{"bootstrap.servers": ",".join(member.address for member in kafka if member.pid), "log_level": 0}}
     producer = Producer(config)

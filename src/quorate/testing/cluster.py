@@ -84,15 +84,13 @@ class Cluster:
         """
         if self.running:
             raise ClusterError("the cluster is already running")
-        options = ["--log-level", self._log_level, *_options(self._specs)]
-        if timeout is not None:
-            options += ["--timeout", str(timeout)]
+        options = [] if timeout is None else ["--timeout", str(timeout)]
         with tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
             if self._security:
                 security.write(self._security)
                 security.flush()
                 options += ["--security", security.name]
-            self._supervisor = SupervisorProcess(self._specs, options, self._kept_data_dir)
+            self._supervisor = self._supervisor or self._launch(options)
             self.data_dir = self._supervisor.data_dir
             try:
                 self._parts = self._supervisor.connect(self._specs)
@@ -103,6 +101,15 @@ class Cluster:
                 raise
         _RUNNING.add(self)
         return self
+
+    def _launch(self, further: Sequence[str] = ()) -> SupervisorProcess:
+        options = ["--log-level", self._log_level, *_options(self._specs)]
+        return SupervisorProcess(self._specs, [*options, *further], self._kept_data_dir)
+
+    def _start_ahead(self) -> None:
+        """Let the members start before ``start`` is called, unless their passwords would have to stay in a file."""
+        if not self._security:
+            self._supervisor = self._launch()
 
     @property
     def running(self) -> bool:

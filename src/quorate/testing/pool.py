@@ -28,9 +28,9 @@ _CLOSE_PAUSES: Final = (0, 5 * MILLISECOND, 50 * MILLISECOND)
 class PooledCluster:
     """A running cluster, and its state before the first test."""
 
-    def __init__(self, spec: Spec) -> None:
+    def __init__(self, spec: Spec, cluster: Cluster) -> None:
         self.spec = spec
-        self.cluster = Cluster(**spec.argument).start()
+        self.cluster = cluster.start()
         try:
             self._parts = self.cluster._running()
             self.ports = {port for row in self._parts.control.request("members") for port in row["ports"].values()}
@@ -76,9 +76,12 @@ class ClusterPool:
         self._idle: list[PooledCluster] = []
         self._retired: list[PooledCluster] = []
         self._blocked: deque[socket.socket] = deque()
+        self._spare: tuple[Spec, Cluster] | None = None
+        """A cluster that starts while a test runs. If one test has spoiled its cluster, the next probably does too."""
 
     def acquire(self, spec: Spec) -> PooledCluster:
         """Return a running cluster that is as good as new. Raises ClusterError if it cannot start."""
+        replaces = False
         for pooled in list(self._idle):
             if pooled.spec == spec or (spec.fixed_ports and pooled.spec.fixed_ports):
                 reusable = pooled.spec == spec and pooled.recycle()
@@ -86,10 +89,28 @@ class ClusterPool:
                 if reusable:
                     return pooled
                 self.discard(pooled)
+                replaces = not spec.fixed_ports
         for pooled in list(self._retired):
             if not pooled.connected or (spec.fixed_ports and pooled.spec.fixed_ports):
                 self._stop(pooled)
-        return PooledCluster(spec)
+        pooled = self._start(spec)
+        if replaces:
+            self._close_spare()
+            self._spare = spec, Cluster(**spec.argument)
+            self._spare[1]._start_ahead()
+        return pooled
+
+    def _start(self, spec: Spec) -> PooledCluster:
+        if self._spare is not None and self._spare[0] == spec:
+            (_, spare), self._spare = self._spare, None
+            with suppress(QuorateError):  # it may have been killed while it waited
+                return PooledCluster(spec, spare)
+        return PooledCluster(spec, Cluster(**spec.argument))
+
+    def _close_spare(self) -> None:
+        spare, self._spare = self._spare, None
+        if spare is not None:
+            spare[1].close()
 
     def release(self, pooled: PooledCluster) -> None:
         """Keep a cluster for a later test."""
@@ -130,6 +151,7 @@ class ClusterPool:
 
     def close(self) -> None:
         """Stop all clusters that were released or discarded."""
+        self._close_spare()
         clusters, self._idle, self._retired = self._idle + self._retired, [], []
         if any(pooled.connected for pooled in clusters):
             # pytest keeps the frames of the last failure here. Their clients must end before their cluster does.
