@@ -27,6 +27,8 @@ _RECORD_MIN_BYTES: Final = 7
 _ORDINARY_TIME_MAX: Final = 1 << 55
 _ALLOCATION_STEP: Final = 1 << 14
 """The number of integers that one step adds to the table of an ``OffsetMap``."""
+_BIT: Final[list[i64]] = [1 << number for number in range(33)]
+"""The powers of two. mypyc compiles ``1 << n`` for an ``i64`` as a shift of 32 bits."""
 _FIRST_BYTE: Final[list[i64]] = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
 """The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
 
@@ -370,42 +372,75 @@ def _write_varint(out: BytesWriter, value: int) -> None:
 class OffsetMap:
     """The newest offset of up to ``capacity`` keys, in a hash table of ``slots`` entries (Kafka's ``OffsetMap``).
 
-    It stores 128 bits of a cryptographic digest instead of each key, so a collision is not a practical concern. The
-    table is one array, which is never resized and is freed at once. Call ``allocate`` until it is complete.
+    It stores a digest instead of each key: 128 bits of BLAKE2s over ``secret`` and the key. A collision would delete a
+    record. Among n keys its probability is below n ** 2 / 2 ** 129, also if they were chosen without the secret.
+
+    A bitmap marks the obsolete offsets, from ``first_offset`` on, so that most records are hashed only once. It has a
+    fixed size, however far apart the offsets are, and a record outside it is looked up by its key. The caller must add
+    the records in order, and from ``first_offset`` on it must ask only about records that it has added.
+
+    Both are in one array, which is never resized and is freed at once. Call ``allocate`` until it is complete.
     """
 
-    __slots__ = ("_slots", "_table", "capacity", "size")
+    __slots__ = ("_bits", "_first_offset", "_secret", "_slots", "_table", "capacity", "size")
 
-    def __init__(self, capacity: int, slots: int) -> None:
+    def __init__(self, capacity: int, slots: int, first_offset: int, secret: bytes) -> None:
         self.capacity = capacity
         self.size = 0
         """The number of keys."""
         self._slots: i64 = max(slots, capacity + 1)
-        self._table = vec[i64](capacity=3 * self._slots)
-        """For each slot: one more than the offset, or 0 if the slot is free, and the two halves of the digest."""
+        self._secret = secret
+        self._first_offset: i64 = first_offset
+        self._bits: i64 = 32 * (self._slots // 8 + 1)
+        """The length of the bitmap, which takes one byte for each slot."""
+        self._table = vec[i64](capacity=3 * self._slots + self._bits // 32)
+        """For each slot: one more than the offset, or 0 if the slot is free, and the two halves of the digest.
+
+        The bitmap follows, with 32 bits in each integer.
+        """
 
     def allocate(self) -> bool:
         """Add one step of free slots to the table, and return whether another step is needed."""
-        missing = 3 * self._slots - len(self._table)
+        missing = 3 * self._slots + self._bits // 32 - len(self._table)
         self._table = extend(self._table, vec[i64]([0] * min(missing, _ALLOCATION_STEP)))
         return missing > _ALLOCATION_STEP
 
     def add(self, records: RecordCursor, base_offset: i64) -> bool:
         """Add the keys of one step of ``records``, and return ``end_step()``. They must fit into the capacity."""
+        table = self._table
         while records.next():
             if records.key_start >= 0:
-                self._table[self._find(records, True)] = base_offset + records.offset_delta + 1
+                at = self._find(records, True)
+                bit = table[at] - 1 - self._first_offset
+                if 0 <= bit < self._bits:
+                    table[3 * self._slots + (bit >> 5)] |= _BIT[bit & 31]
+                table[at] = base_offset + records.offset_delta + 1
         return records.end_step()
+
+    def all_obsolete(self, first_offset: i64, last_offset: i64) -> bool:
+        """Return whether the bitmap has all of these offsets, and a later record has replaced the one at each."""
+        bit, stop = first_offset - self._first_offset, last_offset - self._first_offset + 1
+        if bit < 0 or stop > self._bits:
+            return False
+        while bit < stop:
+            width: i64 = min(32 - (bit & 31), stop - bit)
+            if ~self._table[3 * self._slots + (bit >> 5)] >> (bit & 31) & _BIT[width] - 1:
+                return False
+            bit += width
+        return True
 
     def is_newest(self, records: RecordCursor, base_offset: i64) -> bool:
         """Return whether the current record has a key, and no later record in the map has the same one."""
         if records.key_start < 0:
             return False
-        return self._table[self._find(records, False)] <= base_offset + records.offset_delta + 1
+        offset = base_offset + records.offset_delta
+        if 0 <= offset - self._first_offset < self._bits:
+            return not self.all_obsolete(offset, offset)
+        return self._table[self._find(records, False)] <= offset + 1
 
     def _find(self, records: RecordCursor, claim: bool) -> i64:
         """Return the position of the slot that has the current record's key, or of the free one where it belongs."""
-        digest = blake2s(records.data[records.key_start : records.key_end]).digest()
+        digest = blake2s(self._secret + records.data[records.key_start : records.key_end]).digest()
         first, second = read_i64_be(digest, 0), read_i64_be(digest, 8)
         table = self._table
         slot: i64 = first % self._slots

@@ -2,6 +2,7 @@
 
 from itertools import count
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from tests.support.kafka_logs import START_MS, all_records, batch
@@ -18,7 +19,15 @@ from quorate.kafka.log.producer_state import AbortedTxn
 from quorate.kafka.log.scanner import CHUNK
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.transaction_index import unpack_aborted
-from quorate.kafka.protocol.batches import CONTROL, DELETE_HORIZON, TRANSACTIONAL, Record, build, read_batch
+from quorate.kafka.protocol.batches import (
+    CONTROL,
+    DELETE_HORIZON,
+    TRANSACTIONAL,
+    Record,
+    build,
+    open_cursor,
+    read_batch,
+)
 from quorate.kafka.protocol.compression import GZIP
 from quorate.kafka.protocol.record_loops import SLOT_BYTES, STEP
 
@@ -236,6 +245,23 @@ def test_pass_with_a_full_offset_map_leaves_the_later_batches_alone() -> None:
     assert clean(bench)
     assert (log.evidence.cleaned_offset, bench.offsets(), bench.bases()) == (4, [0, 2, 3, 4, 5, 6], [0, 6, 7])
     assert not any(each.attributes & DELETE_HORIZON for each in bench.all_batches(log))
+
+
+def test_batch_of_replaced_records_is_not_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened = Mock(wraps=open_cursor)
+    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.open_cursor", opened)
+    bench = keyed("aabab")
+    assert clean(bench)
+    assert [call.args[2].base_offset for call in opened.call_args_list] == [3, 4]
+
+
+def test_aborted_record_replaces_nothing() -> None:
+    bench = keyed("k")
+    produce(bench.log(), transactional=True)
+    end_transaction(bench.log(), abort=True)
+    log = put(bench, "z")
+    assert clean(bench)
+    assert [each.offset for each in all_records(bench.fetch(log, 0)) if each.key == b"k"] == [0]
 
 
 @pytest.mark.parametrize("timestamp_type", ["CreateTime", "LogAppendTime"])

@@ -31,6 +31,7 @@ log = getLogger(__name__)
 
 _TIME_SLICE: Final = 2 * MILLISECOND
 """The time after which the cleaner yields to the event loop."""
+_SECRET_BYTES: Final = 16
 
 
 def clean_if_dirty(partition: PartitionLog, now_ms: int) -> Generator[Step, Any, bool]:
@@ -223,7 +224,13 @@ class _CleaningPass:
         segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
         max_keys = end - partition.segments.containing(dirty).base_offset
         buffer, load_factor = partition.volume.schedule.dedupe_buffer, partition.volume.schedule.dedupe_load_factor
-        keys = _offset_map(min(max_keys, int(buffer // SLOT_BYTES * load_factor)), buffer)
+        secret = partition.volume.env.secret(_SECRET_BYTES)
+
+        def offset_map(capacity: int) -> OffsetMap:
+            """Return a map within the buffer's size, if possible. It is faster with free slots, so it gets some."""
+            return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES), dirty, secret)
+
+        keys = offset_map(min(max_keys, int(buffer // SLOT_BYTES * load_factor)))
         while keys.allocate():
             if self._time_slice.is_over():
                 yield from self._time_slice.pause()
@@ -237,7 +244,7 @@ class _CleaningPass:
                 if keys.size + batch.count > keys.capacity:
                     if keys.size:
                         raise _MapFullError(batch.base_offset)
-                    keys = _offset_map(batch.count, buffer)  # Every pass must make progress.
+                    keys = offset_map(batch.count)  # Every pass must make progress.
                     while keys.allocate():
                         yield
                 while keys.add(records, batch.base_offset):
@@ -283,11 +290,6 @@ class _CleaningPass:
                 yield from copy.write_if_full()
             yield from scan.next_from(partition.start_offset)
         check_end(partition, segment, scan)
-
-
-def _offset_map(capacity: int, buffer: int) -> OffsetMap:
-    """Return a map that takes at most ``buffer`` bytes if it can. It is faster with free slots, so it gets some."""
-    return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES))
 
 
 def _copy_batch(

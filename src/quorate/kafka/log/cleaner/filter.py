@@ -109,8 +109,7 @@ class RecordFilter:
         self._transactions = transactions
         self._now_ms = now_ms
         self._horizon_ms = min(now_ms + delete_retention_ms, FOREVER)
-        self._last_offsets = {state.last_offset for state in producers.values()} - {-1}
-        self._last_markers = {(each, state.epoch) for each, state in producers.items() if state.last_offset < 0}
+        self._producers = producers
         self.aborted: list[AbortedTxn] = []
         self.segment_end = -1
         """The first offset after the segment that is being written."""
@@ -137,6 +136,8 @@ class RecordFilter:
             return self._emptied(batch)
         elif batch.base_offset >= self._end:
             return data[at : at + batch.size]
+        elif self._keys.all_obsolete(batch.base_offset, batch.last_offset):
+            return self._emptied(batch)
         records, kept = open_cursor(data, at, batch, DECOMPRESSED_MAX), RetainedRecords()
         while kept.add(records, keys, batch.base_offset, not expired):
             yield
@@ -160,12 +161,14 @@ class RecordFilter:
         return batch.next_offset == self.segment_end or batch.base_offset in self._epoch_starts
 
     def _must_stay(self, batch: BatchHeader) -> bool:
-        return (
-            batch.next_offset == self._end
-            or self._is_boundary(batch)
-            or batch.last_offset in self._last_offsets
-            or (batch.control and (batch.producer_id, batch.producer_epoch) in self._last_markers)
-        )
+        if batch.next_offset == self._end or self._is_boundary(batch):
+            return True
+        state = self._producers.get(batch.producer_id) if batch.producer_id >= 0 else None
+        if state is None:
+            return False
+        if state.last_offset >= 0:
+            return state.last_offset == batch.last_offset
+        return batch.control and state.epoch == batch.producer_epoch
 
 
 def _rebuilt(
