@@ -42,7 +42,7 @@ _state_changed = Partition.state_changed
 _append = PartitionReplica.append
 _configure = LogFlusher.configure
 _append_as_follower = PartitionLog.append_as_follower
-_restored = ProducerStateManager.restored
+_restore = ProducerStateManager._restore
 
 
 def _leader_alone(self: LeaderState, now: int) -> None:
@@ -121,8 +121,8 @@ def _nothing(*arguments: Any, **options: Any) -> None:
     return None
 
 
-def _last_batches_only(self: ProducerStateManager, offset: int) -> None:
-    _restored(self, offset)
+def _last_batches_only(self: ProducerStateManager, entries: bytes, offset: int) -> None:
+    _restore(self, entries, offset)
     for producer, state in self.states.items():
         newest = state.packed_batches[: producer_state._BATCH.size]
         self._packed[producer] = producer_state._STATE.pack(*state._replace(packed_batches=newest))
@@ -295,7 +295,7 @@ BUGS: Final = Catalog(
     _bug(
         "old-batch-out-of-order",
         "A log that knows only a producer's last batch rejects retries of earlier batches as out of order.",
-        Patch(ProducerStateManager, "restored", _last_batches_only),
+        Patch(ProducerStateManager, "_restore", _last_batches_only),
         issue="as Kafka 4.4",
         faults=(*_LEADERS, "blackout"),
         options={**_SYNCED, "segment": 100 * MILLISECOND, "think": 5 * MILLISECOND, "producers": 1, "partitions": 1},

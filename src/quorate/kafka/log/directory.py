@@ -515,11 +515,20 @@ class LogDirectory:
         self._volume.run(work())
 
     def _delete_old(self, now: int) -> Steps:
+        postponed: list[PartitionLog] = []
+
         def visit(partition: PartitionLog) -> None:
             if not partition.compacting:
                 delete_old_segments(partition, now)
+                if partition.segments.pending_snapshots:
+                    postponed.append(partition)
 
         yield from self._for_each_log(visit)
+        for partition in postponed[:]:
+            if self._active and not partition.deleted:
+                yield partition.tasks.run_as_step(partition.segments.submit_with_snapshots(partition.end_offset))
+            if self._active and not partition.deleted:
+                visit(partition)
 
     def _for_each_log(self, visit: Callable[[PartitionLog], None]) -> Steps:
         """Visit the logs that exist now, unless they are deleted or the directory closes before their turn."""

@@ -8,7 +8,8 @@ A broker may know a million pairs of a producer and a partition. Each state is t
 takes a fifth of the memory of objects with attributes, and which the garbage collector does not visit.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from heapq import heappop, heappush
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -26,6 +27,8 @@ PRODUCERS_RETAINED: Final = 1000
 
 Kafka expires all of them when a broker's clock is set a day ahead, and then accepts their batches twice.
 """
+STEP_PRODUCERS: Final = 250
+"""The number of producers that one step encodes or decodes. That takes about a millisecond."""
 
 _BATCHES_RETAINED: Final = 5
 _HALF_SEQUENCE_RANGE: Final = 1 << 30
@@ -355,11 +358,6 @@ class ProducerStateManager:
                 del self._open[first]
                 self._packed[producer_id] = _STATE.pack(*state._replace(txn_first_offset=-1))
 
-    def restored(self, offset: int) -> None:
-        """Record that this state comes from the snapshot at ``offset``, which does not say where the markers are."""
-        if any(state.coordinator_epoch >= 0 or state.last_offset < 0 for state in self.states.values()):
-            self.last_marker = offset - 1
-
     def can_truncate(self, end: int) -> bool:
         """Return whether the state at the offset ``end`` can be derived in memory, without reading the files."""
         return self.last_marker < end and all(
@@ -401,20 +399,20 @@ class ProducerStateManager:
                 idle.append(producer_id)
         self._forget(idle)
 
-    def expire_restored(self, wall_ms: int, expiration_ms: int) -> None:
+    def _expire_restored(self, expired_ms: int) -> Iterator[None]:
         """Remove the producers that expired before a restart, except for the ``PRODUCERS_RETAINED`` most recent."""
-        packed = self._packed
-        if len(packed) <= PRODUCERS_RETAINED:
+        if len(self._packed) <= PRODUCERS_RETAINED:
             return
-        older = sorted(packed, key=lambda each: _last_offset(packed[each]))[:-PRODUCERS_RETAINED]
-        self._forget(
-            [
-                producer_id
-                for producer_id in older
-                if (state := _unpack(packed[producer_id])).timestamp <= wall_ms - expiration_ms
-                and state.txn_first_offset < 0
-            ]
-        )
+        recent: list[tuple[int, int]] = []
+        for number, producer_id in enumerate([*self._packed]):
+            if not number % STEP_PRODUCERS:
+                yield
+            heappush(recent, (_last_offset(self._packed[producer_id]), producer_id))
+            if len(recent) > PRODUCERS_RETAINED:
+                _, older = heappop(recent)
+                state = _unpack(self._packed[older])
+                if state.timestamp <= expired_ms and state.txn_first_offset < 0:
+                    self._forget([older])
 
     def _forget(self, idle: list[int]) -> None:
         for producer_id in idle:
@@ -423,52 +421,74 @@ class ProducerStateManager:
 
     # ---- snapshots
 
-    def pack(self) -> bytes:
-        """Return the content of a ``.snapshot`` file.
+    def _restore(self, entries: bytes, snapshot_offset: int) -> None:
+        for producer_id, epoch, sequence, offset, delta, time, coordinator, transaction in _ENTRY.iter_unpack(entries):
+            if producer_id < 0:
+                self.forgotten = True
+                continue
+            batches, _, expected, *_ = _STATE.unpack(self._packed.get(producer_id, _UNKNOWN))
+            if offset >= 0:
+                batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, time) + batches
+                expected = (sequence + 1) & 0x7FFFFFFF
+            self._packed[producer_id] = _STATE.pack(batches, epoch, expected, transaction, time, coordinator, -1, 0)
+            if transaction >= 0:
+                self._open[transaction] = producer_id
+            if coordinator >= 0 or offset < 0:
+                self.last_marker = snapshot_offset - 1  # The snapshot does not say where the markers are.
+
+    def pack(self) -> Generator[None, None, list[bytes]]:
+        """Encode a ``.snapshot`` file in steps, and return its pieces. It has the state at the first step.
 
         An entry of Kafka's format has only one batch, but after a restart the producer may retry any of five. So the
         older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp,
         or Kafka could keep it after the last one has expired. An entry with the producer id -1 represents
         ``forgotten``.
         """
-        entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
-        for producer_id, state in self._packed.items():
-            batches, epoch, _, txn_first, timestamp, coordinator, _, _ = _STATE.unpack(state)
-            retained: list[tuple[int, ...]] = list(_BATCH.iter_unpack(batches))
-            first, delta, end, _ = retained[0]
-            for its_first, its_delta, its_end, its_time in reversed(retained[1:]):
-                if its_end:
-                    last, time = (its_first + its_delta) & 0x7FFFFFFF, min(its_time, timestamp)
-                    entries.append(_ENTRY.pack(producer_id, epoch, last, its_end - 1, its_delta, time, -1, -1))
-            last = (first + delta) & 0x7FFFFFFF if end else -1
-            entries.append(_ENTRY.pack(producer_id, epoch, last, end - 1, delta, timestamp, coordinator, txn_first))
-        content = _HEAD.pack(1, 0, len(entries)) + b"".join(entries)
-        return _HEAD.pack(1, crc32c(content[_CRC_END:]), len(entries)) + content[_HEAD.size :]
+        # A state is replaced and never changed, so the references are enough.
+        producer_ids, states = [*self._packed], [*self._packed.values()]
+        pieces = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
+        for first in range(0, len(states), STEP_PRODUCERS):
+            if first:
+                yield
+            end = first + STEP_PRODUCERS
+            pieces.append(_pack_entries(producer_ids[first:end], states[first:end]))
+        count = sum(map(len, pieces)) // _ENTRY.size
+        crc = crc32c(_HEAD.pack(1, 0, count)[_CRC_END:])
+        for piece in pieces:
+            crc = crc32c(piece, crc)
+        return [_HEAD.pack(1, crc, count), *pieces]
+
+
+def _pack_entries(producer_ids: list[int], states: list[bytes]) -> bytes:
+    entries = []
+    for producer_id, state in zip(producer_ids, states, strict=True):
+        batches, epoch, _, txn_first, timestamp, coordinator, _, _ = _STATE.unpack(state)
+        retained: list[tuple[int, ...]] = list(_BATCH.iter_unpack(batches))
+        first, delta, end, _ = retained[0]
+        for its_first, its_delta, its_end, its_time in reversed(retained[1:]):
+            if its_end:
+                last, time = (its_first + its_delta) & 0x7FFFFFFF, min(its_time, timestamp)
+                entries.append(_ENTRY.pack(producer_id, epoch, last, its_end - 1, its_delta, time, -1, -1))
+        last = (first + delta) & 0x7FFFFFFF if end else -1
+        entries.append(_ENTRY.pack(producer_id, epoch, last, end - 1, delta, timestamp, coordinator, txn_first))
+    return b"".join(entries)
 
 
 def unpack_producers(
-    content: bytes, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND
-) -> ProducerStateManager | None:
-    """Decode a ``.snapshot`` file without its expired producers, or return None if it is damaged."""
+    content: bytes, offset: int, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND
+) -> Generator[None, None, ProducerStateManager | None]:
+    """Decode the ``.snapshot`` file for ``offset`` in steps, without its expired producers. It is None if damaged."""
     if len(content) < _HEAD.size:
         return None
     version, crc, count = _HEAD.unpack_from(content)
-    if version != 1 or crc != crc32c(content[_CRC_END:]) or len(content) != _HEAD.size + count * _ENTRY.size:
+    view = memoryview(content)
+    if version != 1 or crc != crc32c(view[_CRC_END:]) or len(content) != _HEAD.size + count * _ENTRY.size:
         return None
-    found = ProducerStateManager()
-    for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, transaction in _ENTRY.iter_unpack(
-        content[_HEAD.size :]
-    ):
-        if producer_id < 0:
-            found.forgotten = True
-            continue
-        batches, _, expected, *_ = _STATE.unpack(found._packed.get(producer_id, _UNKNOWN))
-        if offset >= 0:
-            batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, timestamp) + batches
-            expected = (sequence + 1) & 0x7FFFFFFF
-        found._packed[producer_id] = _STATE.pack(batches, epoch, expected, transaction, timestamp, coordinator, -1, 0)
-        if transaction >= 0:
-            found._open[transaction] = producer_id
+    found, step = ProducerStateManager(), STEP_PRODUCERS * _ENTRY.size
+    for at in range(_HEAD.size, len(content), step):
+        if at > _HEAD.size:
+            yield
+        found._restore(content[at : at + step], offset)
     found._open = dict(sorted(found._open.items()))
-    found.expire_restored(now_ms, expiration_ms)
+    yield from found._expire_restored(now_ms - expiration_ms)
     return found

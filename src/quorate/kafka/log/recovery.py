@@ -117,7 +117,8 @@ class LogRecovery:
         if base not in self._snapshots:
             self._snapshots.append(base)
         path = path_of(folder, base, SNAPSHOT)
-        self.operations += Remove(path), Write(path, 0, [self.producers.pack()])
+        pieces = yield from self._volume.in_turns(self.producers.pack())
+        self.operations += Remove(path), Write(path, 0, pieces)
 
     def _follows(self, before: LogSegment, segment: LogSegment) -> Generator[Step, Any, bool]:
         """Return whether an unsynced segment continues the previous one.

@@ -13,7 +13,8 @@ log = getLogger(__name__)
 def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     """Delete the segments before the log start offset, and those that exceed the retention time or size.
 
-    Time and size apply only if ``cleanup.policy`` is known to include ``delete``.
+    Time and size apply only if ``cleanup.policy`` is known to include ``delete``. While the producer snapshot at the
+    new start of the log is pending, the segments stay: a crash would leave no other record of their producers.
     """
     _delete(
         partition,
@@ -62,9 +63,11 @@ def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool
         return
     if len(deletable) == len(segments):
         partition.roll(partition.end_offset)
+    start = segments[len(deletable)].base_offset
+    if start in partition.segments.pending_snapshots:
+        return
     log.info(
         "%s: deleting %d segments, starting at offset %d", partition.folder, len(deletable), deletable[0].base_offset
     )
-    start = partition.segments.all[len(deletable)].base_offset
     partition.volume.enqueue(partition.segments.remove(deletable, DELETED), partition.volume.check)
     partition.increment_start_offset(start)

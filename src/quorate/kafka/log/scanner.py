@@ -316,11 +316,10 @@ def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, A
     if not volume.disk.exists(path):
         return None
     content = yield volume.read(path, 0, volume.disk.size(path))
-    found = unpack_producers(content, volume.env.wall_ms(), volume.schedule.producer_expiration)
+    expiration_ms = volume.schedule.producer_expiration
+    found = yield from volume.in_turns(unpack_producers(content, offset, volume.env.wall_ms(), expiration_ms))
     if found is None:
         log.warning("%s is damaged: the producers' states are read from the log instead", path)
-    else:
-        found.restored(offset)
     return found
 
 

@@ -96,7 +96,7 @@ def _plan(log: LogFiles, offset: int, keeps: bool) -> Generator[Step, Any, _Plan
     volume, number = log.volume, log.segments.index_of(offset)
     old = log.segments.all[number]
     kept = LogSegment(log.folder, old.base_offset, old.index_interval)
-    yield volume.submit(*(old.finish() if offset > old.base_offset else ()))
+    yield from log.segments.submit_with_snapshots(offset, *(old.finish() if offset > old.base_offset else ()))
     if offset > old.base_offset:
         scan = yield from seek(log, old, offset)
         yield from reopen(volume, kept, scan.position, log.start_offset)

@@ -230,6 +230,16 @@ class Volume:
         """Yield to the event loop for one iteration. This method is a step."""
         self.env.call_soon(partial(resume, None))
 
+    def in_turns(self, work: Generator[None, None, Result]) -> Generator[Step, Any, Result]:
+        """Run ``work``, pause wherever it yields, and return its result."""
+        while True:
+            try:
+                next(work)
+            except StopIteration as end:
+                result: Result = end.value
+                return result
+            yield self.pause
+
     def sleep(self, milliseconds: int) -> Step:
         """Return a step that waits."""
 

@@ -9,6 +9,7 @@ from tests.support.kafka_logs import START_MS, LogBench, batch
 from quorate.kafka.log.file_names import LOG, MANIFEST, SNAPSHOT, base_of, path_of
 from quorate.kafka.log.manifest import Manifest, unpack_manifest
 from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.volume import Result, Step, Steps
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -147,6 +148,20 @@ def end_transaction(log: PartitionLog, producer: int = 7, abort: bool = False) -
 def aborted_transaction(log: PartitionLog, producer: int = 7) -> None:
     produce(log, producer, transactional=True)
     end_transaction(log, producer, abort=True)
+
+
+def finished(steps: Generator[None, None, Result]) -> Result:
+    """Run all steps, and return their result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: Result = end.value
+            return result
+
+
+def snapshot_of(producers: ProducerStateManager) -> bytes:
+    return b"".join(finished(producers.pack()))
 
 
 def error_of(call: Callable[[], object]) -> ErrorCode:

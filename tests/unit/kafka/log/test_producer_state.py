@@ -6,7 +6,7 @@ import tracemalloc
 import pytest
 from crc32c import crc32c
 from tests.support.kafka_logs import LogBench
-from tests.unit.kafka.log.log_bench import error_of, marker
+from tests.unit.kafka.log.log_bench import error_of, finished, marker, snapshot_of
 
 from quorate.common.time_units import MILLISECOND
 from quorate.kafka.log.producer_state import (
@@ -87,11 +87,11 @@ def test_most_recent_producers_survive_a_restart_regardless_of_the_clock() -> No
     states = ProducerStateManager()
     for producer in range(PRODUCERS_RETAINED + 2):
         states.add(producer, 0, 0, producer, producer, 1000, False)
-    restored = unpack_producers(states.pack(), 1000 + 365 * EXPIRATION // MILLISECOND)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 1000 + 365 * EXPIRATION // MILLISECOND))
     assert restored is not None
     assert restored.states.keys() == set(range(2, PRODUCERS_RETAINED + 2))
     assert restored.forgotten
-    restored = unpack_producers(states.pack(), 1000)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 1000))
     assert restored is not None
     assert len(restored.states) == PRODUCERS_RETAINED + 2
 
@@ -103,7 +103,7 @@ def test_snapshot_has_all_retained_batches(first: int, count: int) -> None:
     states = ProducerStateManager()
     for number in range(count):
         states.add(7, 0, (first + 2 * number) & 0x7FFFFFFF, 2 * number, 2 * number + 1, 1000 + number, True)
-    restored = unpack_producers(states.pack(), 1000)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 1000))
     assert restored is not None
     assert restored.states == states.states
     assert restored.first_open(99) == 0
@@ -114,7 +114,7 @@ def test_last_snapshot_entry_of_a_producer_expires_last() -> None:
     states = ProducerStateManager()
     for number, timestamp in enumerate((9000, 500, 1000)):
         states.add(7, 0, number, number, number, timestamp, False)
-    entries = struct.iter_unpack(">10xi12xq12x", states.pack()[10:])
+    entries = struct.iter_unpack(">10xi12xq12x", snapshot_of(states)[10:])
     assert list(entries) == [(0, 1000), (1, 500), (2, 1000)]
 
 
@@ -131,7 +131,7 @@ def test_missing_batch_never_becomes_a_duplicate(known_epoch: int | None, restar
     for sequence in range(2, 9):
         states.add(7, 1, sequence, sequence + 2, sequence + 2, 1000, False)
     for _ in range(restarts):
-        restored = unpack_producers(states.pack(), 1000)
+        restored = finished(unpack_producers(snapshot_of(states), 5, 1000))
         assert restored is not None
         states = restored
     with pytest.raises(KafkaError) as caught:
@@ -297,9 +297,8 @@ def test_restored_state_is_not_truncated_in_memory_across_a_possible_marker(
         states.add(7, 0, 0, 0, 0, 1000, False)
     if coordinator_epoch is not None:
         states.add_marker(7, 0, 4, EndTxnMarker(False, coordinator_epoch, 1000))
-    restored = unpack_producers(states.pack(), 1000)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 1000))
     assert restored is not None
-    restored.restored(5)
     assert (restored.can_truncate(4), restored.can_truncate(5)) == (possible, True)
 
 
@@ -336,8 +335,9 @@ def test_open_transaction_survives_a_restart_however_old_it_is() -> None:
     states = ProducerStateManager()
     for producer in range(PRODUCERS_RETAINED + 2):
         states.add(producer, 0, 0, producer, producer, 1000, producer == 1)
-    states.expire_restored(2000, 100)
-    assert (0 in states.states, 1 in states.states) == (False, True)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 2000, 100))
+    assert restored is not None
+    assert (0 in restored.states, 1 in restored.states) == (False, True)
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
@@ -347,17 +347,17 @@ def test_snapshot_keeps_markers_the_order_of_transactions_and_whether_producers_
     states.add_marker(3, 2, 0, COMMIT)
     for offset, producer in enumerate((1, 2, 1), 1):
         states.add(producer, 0, offset, offset, offset, 1000, offset > 1)
-    restored = unpack_producers(states.pack(), 1000)
+    restored = finished(unpack_producers(snapshot_of(states), 5, 1000))
     assert restored is not None
     assert (restored.forgotten, restored.first_open(9), set(restored.states)) == (forgotten, 2, {1, 2, 3})
     assert restored.states[3]._replace(packed_batches=b"") == ProducerStateEntry(b"", 2, 0, -1, 2000, 3)
-    assert struct.unpack_from(">10xi", states.pack(), 10 + 46 * forgotten) == (-1,), "Kafka's NO_SEQUENCE"
+    assert struct.unpack_from(">10xi", snapshot_of(states), 10 + 46 * forgotten) == (-1,), "Kafka's NO_SEQUENCE"
 
 
 def test_damaged_snapshot_is_rejected() -> None:
     states = ProducerStateManager()
     states.add(7, 0, 0, 0, 0, 1000, False)
-    good = states.pack()
+    good = snapshot_of(states)
     miscounted = (2).to_bytes(4) + good[10:]
     for bad in (b"", b"\0\2" + good[2:], good[:-1] + b"x", good[:2] + crc32c(miscounted).to_bytes(4) + miscounted):
-        assert unpack_producers(bad, 1000) is None
+        assert finished(unpack_producers(bad, 5, 1000)) is None

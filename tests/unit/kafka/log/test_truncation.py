@@ -4,7 +4,17 @@ from collections.abc import Callable
 
 import pytest
 from tests.support.kafka_logs import START_MS
-from tests.unit.kafka.log.log_bench import SIZE, Bench, aborted_transaction, append, marker, path, placed, produce
+from tests.unit.kafka.log.log_bench import (
+    SIZE,
+    Bench,
+    aborted_transaction,
+    append,
+    marker,
+    path,
+    placed,
+    produce,
+    snapshot_of,
+)
 
 from quorate.kafka.log.checkpoints import unpack_offsets
 from quorate.kafka.log.damage import Damage
@@ -45,7 +55,7 @@ def state_of(bench: Bench) -> object:
     """Return the state of the log after one more append and a clean stop."""
     log = bench.log()
     offsets = log.end_offset, log.written_offset, log.durable_offset, log.high_watermark
-    producers = log.producers.pack(), log.producers.first_open(99)
+    producers = snapshot_of(log.producers), log.producers.first_open(99)
     append(log, 1, 9)
     bench.stop()
     names = [name for name in bench.files.list("t-0") if name.endswith(SEGMENT_FILES)]

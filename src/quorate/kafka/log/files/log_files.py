@@ -442,7 +442,8 @@ class LogFiles:
         if not (self._modified or self.writer.has_appended) or not (self.end_offset or segments.generation):
             yield self.manifest.saved
             return  # a log that never had a record has nothing to lose
-        yield self.volume.submit(*segments.active.finish(), *segments.add_snapshot(self.end_offset, self.producers))
+        operations = segments.active.finish() + segments.add_snapshot(self.end_offset, self.producers)
+        yield from segments.submit_with_snapshots(self.end_offset, *operations)
         yield partial(self.recovery_point.wait_flushed, segments.active.base_offset)
         yield from self.flusher.sync_segment(segments.active.base_offset)
         yield self.volume.flush(path_of(self.folder, self.end_offset, SNAPSHOT))

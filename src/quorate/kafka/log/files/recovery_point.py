@@ -105,7 +105,7 @@ class RecoveryPoint:
 
     def _flush_before(self, target: int) -> Steps:
         log = self._log
-        yield log.volume.submit()  # wait for all submitted operations
+        yield from log.segments.submit_with_snapshots(target)  # this also waits for all submitted operations
         for segment in log.segments.starting_with(self.offset):
             if segment.base_offset < target:
                 yield from log.flusher.sync_segment(segment.base_offset)

@@ -1,13 +1,17 @@
 """The segments of an open log, and its producer snapshots (Kafka's ``LogSegments``)."""
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from typing import Final
 
 from quorate.common.disk import Allocate, Operation, Remove, Rename, Truncate, Write
 from quorate.kafka.log.file_names import ABORTED, INDEX, REPLACED, SNAPSHOT, TIME_INDEX, path_of
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.segment import LogSegment
-from quorate.kafka.log.volume import Volume
+from quorate.kafka.log.volume import Steps, Volume
+
+_PENDING_SNAPSHOTS_MAX: Final = 4
+"""If a log rolls faster than its snapshots are encoded, it waits for the oldest. Each holds a copy of the state."""
 
 
 class LogSegments:
@@ -19,7 +23,7 @@ class LogSegments:
     Invariants:
         - ``all`` is never empty and is ordered by base offset. ``active`` is its last element.
         - ``generation`` increases whenever a segment is removed, replaced or truncated.
-        - A segment's producer snapshot is removed with it.
+        - A segment's producer snapshot is removed with it. A snapshot that is removed while pending is never written.
 
     Args:
         volume: The disk of the log directory.
@@ -28,7 +32,18 @@ class LogSegments:
         discard: Deletes the renamed files of removed segments, once no reader needs them.
     """
 
-    __slots__ = ("_discard", "_folder", "_segments", "_volume", "active", "all", "generation", "snapshots", "swapping")
+    __slots__ = (
+        "_discard",
+        "_folder",
+        "_segments",
+        "_volume",
+        "active",
+        "all",
+        "generation",
+        "pending_snapshots",
+        "snapshots",
+        "swapping",
+    )
 
     def __init__(
         self, volume: Volume, segments: list[LogSegment], snapshots: list[int], discard: Callable[[list[str]], None]
@@ -42,6 +57,8 @@ class LogSegments:
         self.active = segments[-1]
         """The segment that receives appends."""
         self.snapshots = snapshots
+        self.pending_snapshots: dict[int, Generator[None, None, list[bytes]]] = {}
+        """The encoders of those ``snapshots`` that have no file yet, by ascending offset."""
         self.generation = 0
         """A counter that increases when file positions become invalid. A reader must then repeat its lookup."""
         self.swapping = False
@@ -87,6 +104,7 @@ class LogSegments:
             operations += self._remove_indexes(segment)
             if segment.base_offset in snapshots:
                 snapshots.remove(segment.base_offset)
+                self.pending_snapshots.pop(segment.base_offset, None)
                 operations.append(Remove(path_of(self._folder, segment.base_offset, SNAPSHOT)))
             self._volume.evict_index(segment)
         if segments:
@@ -137,12 +155,37 @@ class LogSegments:
     # ---- producer snapshots
 
     def add_snapshot(self, offset: int, producers: ProducerStateManager) -> list[Operation]:
-        """Write the state of ``producers`` as the snapshot for ``offset``, unless that exists."""
+        """Take the current state of ``producers`` as the snapshot for ``offset``, unless that exists.
+
+        A snapshot of many producers stays pending, and the caller must run ``submit_with_snapshots``.
+        """
         if offset in self.snapshots:
             return []
         self.snapshots.append(offset)
-        path = path_of(self._folder, offset, SNAPSHOT)
-        return [Remove(path), Write(path, 0, [producers.pack()])]
+        self.pending_snapshots[offset] = producers.pack()
+        operations: list[Operation] = [Remove(path_of(self._folder, offset, SNAPSHOT)), *self._encode_step(offset)]
+        while len(self.pending_snapshots) > _PENDING_SNAPSHOTS_MAX:
+            operations += self._encode_step(min(self.pending_snapshots))
+        return operations
+
+    def submit_with_snapshots(self, end: int, *operations: Operation) -> Steps:
+        """Submit ``operations``, encode the pending snapshots up to the offset ``end``, and wait for all writes."""
+        volume, writes = self._volume, [*operations]
+        while offsets := [offset for offset in self.pending_snapshots if offset <= end]:
+            if writes := writes + self._encode_step(offsets[0]):
+                volume.enqueue(writes, volume.check)
+            writes = []
+            yield volume.pause
+        yield volume.submit(*writes)
+
+    def _encode_step(self, offset: int) -> list[Operation]:
+        """Run one step of a pending snapshot. After the last one, return the write of the whole file."""
+        try:
+            next(self.pending_snapshots[offset])
+        except StopIteration as end:
+            del self.pending_snapshots[offset]
+            return [Write(path_of(self._folder, offset, SNAPSHOT), 0, end.value)]
+        return []
 
     def remove_inner_snapshots(self, below: int, keep: int) -> list[Operation]:
         """Remove the snapshots before the offset ``below`` that start no segment, except for the one at ``keep``."""
@@ -151,6 +194,8 @@ class LogSegments:
 
     def _remove_snapshots(self, offsets: list[int]) -> list[Operation]:
         self.snapshots[:] = [offset for offset in self.snapshots if offset not in offsets]
+        for offset in offsets:
+            self.pending_snapshots.pop(offset, None)
         return [Remove(path_of(self._folder, offset, SNAPSHOT)) for offset in offsets]
 
 

@@ -69,7 +69,7 @@ def checkpoint(log: PartitionLog) -> Steps:
     log.index_before(log.high_watermark)  # recovery verifies the batches after the last index entry
     operations = segment.save_all() + segments.add_snapshot(segment.end, log.producers)
     prefix, batches = summarize(segment), segment.batch_count
-    yield volume.submit(*operations)
+    yield from segments.submit_with_snapshots(prefix.end, *operations)
     yield from log.flusher.sync_segment(prefix.base)
     yield volume.flush(path_of(log.folder, prefix.end, SNAPSHOT))
     yield from log.flusher.sync_paths(prefix.end)
