@@ -54,7 +54,7 @@ _VALIDATED: Final = Struct(">q?")
 LOCAL: Final = 0
 """The origin of requests from this member's own clients."""
 _REAP_MAX = 1000
-"""The number of containers and TTL nodes whose deletion is proposed in one turn of the event loop."""
+"""The number of containers and TTL nodes that are checked in one turn of the event loop."""
 
 
 class Replication(Protocol):
@@ -151,7 +151,7 @@ class Server(ConnectionServer):
         self._ids = SessionIds(sid & 0xFF, env.wall_ms())
         self._tick_ms = tick_ms
         self._preparer: PrepRequestProcessor | None = None
-        self._reapable: deque[str] = deque()
+        self._unchecked: list[str] = []
         self._applied_zxid = 0
         """The last zxid that was reported to the PrepRequestProcessor as applied."""
         self._touched = LearnerSessions()
@@ -638,17 +638,16 @@ class Server(ConnectionServer):
         """Propose the deletion of empty containers that had a child or are old, and of empty, expired TTL nodes.
 
         Returns:
-            True if some are left. The next call continues with those.
+            True if some nodes are not checked yet. The next call continues with those.
         """
         tree = self.tree
-        if not self._reapable:
-            for paths in (tree.containers, tree.ttl_nodes):
-                self._reapable += sorted([path for path in paths if self._is_reapable(path, wall_ms)])
-        for _ in range(min(len(self._reapable), _REAP_MAX)):
-            path = self._reapable.popleft()
-            if self._is_reapable(path, wall_ms):
-                self.delete_container(path)
-        return bool(self._reapable)
+        if not self._unchecked:
+            self._unchecked = [*tree.containers, *tree.ttl_nodes]
+        paths = self._unchecked[-_REAP_MAX:]
+        del self._unchecked[-_REAP_MAX:]
+        for _, path in sorted([(path in tree.ttl_nodes, path) for path in paths if self._is_reapable(path, wall_ms)]):
+            self.delete_container(path)
+        return bool(self._unchecked)
 
     def _is_reapable(self, path: str, wall_ms: int) -> bool:
         tree = self.tree

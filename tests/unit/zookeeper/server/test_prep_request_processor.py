@@ -544,10 +544,14 @@ def test_many_containers_are_removed_in_steps_unless_they_are_used_meanwhile() -
     server.lead(core, True, NO_RECONFIG)
     assert server.reap_containers(0)
     assert len(core.history.tail()) == 1000
-    leader.tree.nodes[paths[-1]].cversion = 0  # as if it had been created again
+    paths.remove(left := server._unchecked[0])
+    leader.tree.nodes[left].cversion = 0  # as if it had been created again
     assert not server.reap_containers(0)
     proposed = [unpack_txn(entry.payload).record for entry in core.history.tail()]
-    assert [record.path for record in proposed if isinstance(record, Delete)] == paths[:-1]
+    assert sorted(record.path for record in proposed if isinstance(record, Delete)) == paths
+    for node in leader.tree.nodes.values():
+        node.cversion = 0
+    assert [server.reap_containers(0) for _ in range(2)] == [True, False], "those that stay are checked in steps too"
 
 
 def test_transactions_above_the_limit_are_refused_before_they_are_logged() -> None:
