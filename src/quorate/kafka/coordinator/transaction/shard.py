@@ -48,6 +48,8 @@ A waiting request delays the others on its connection, so a transition that is s
 """
 _COMPLETE_DELAY = 20 * MILLISECOND
 """The time for which the record of a Complete state waits for a next state that makes it unnecessary."""
+IDS_PER_TURN = 250
+"""The number of transactional ids to check for a timeout or for expiry in one turn of the event loop."""
 
 
 class HeldRequest(Protocol):
@@ -82,6 +84,10 @@ class TransactionEntry:
             request.resume()
 
 
+_Check = Callable[[TransactionEntry, int], None]
+"""A periodic check of one id that is not busy, at a wall-clock time in milliseconds."""
+
+
 class TransactionShard:
     """The transactional ids of one partition. It starts to load when created, and must not be used until ``loaded``."""
 
@@ -99,11 +105,12 @@ class TransactionShard:
         self.loaded = False
         self.transactions: dict[str, TransactionEntry] = {}
         self._env = env
+        self._turns = turns
         self._settings = settings
         self._markers = markers
         self._writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout)
         self.barrier = ReadBarrier(env, replica, self._writer)
-        self._timers: list[Timer] = []
+        self._timers: dict[_Check, Timer] = {}
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""
         self._loader = CoordinatorLoader(
@@ -114,7 +121,7 @@ class TransactionShard:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
         self.loaded = False
         self._loader.stop()
-        for timer in self._timers:
+        for timer in self._timers.values():
             timer.cancel()
         for transaction in self.transactions.values():
             if transaction.pending_markers is not None:
@@ -154,14 +161,24 @@ class TransactionShard:
             self.replica.log.partition,
         )
 
-    def _every(self, interval: int, task: Callable[[], None]) -> None:
-        index = len(self._timers)
+    def _every(self, interval: int, check: _Check) -> None:
+        """Check all ids in ``interval`` milliseconds, and again that long after the last of them."""
+        self._timers[check] = self._env.call_at(
+            self._env.now() + interval * MILLISECOND,
+            lambda: self._check_some(interval, check, [*self.transactions.values()], 0),
+        )
 
-        def due() -> None:
-            self._timers[index] = self._env.call_at(self._env.now() + interval * MILLISECOND, due)
-            task()
-
-        self._timers.append(self._env.call_at(self._env.now() + interval * MILLISECOND, due))
+    def _check_some(self, interval: int, check: _Check, transactions: list[TransactionEntry], first: int) -> None:
+        if not self.loaded:
+            return
+        now, end = self._env.wall_ms(), first + IDS_PER_TURN
+        if end < len(transactions):
+            self._turns.add(partial(self._check_some, interval, check, transactions, end))
+        else:
+            self._every(interval, check)
+        for transaction in transactions[first:end]:
+            if not transaction.busy:
+                check(transaction, now)
 
     # ---- changes
 
@@ -257,19 +274,15 @@ class TransactionShard:
 
     # ---- timeouts
 
-    def _abort_timed_out(self) -> None:
-        now = self._env.wall_ms()
-        for transaction in list(self.transactions.values()):
-            state = transaction.state
-            if not transaction.busy and timeouts.has_timed_out(state, now):
-                log.info("aborting the transaction of %s: it timed out after %d ms", transaction.id, state.timeout)
-                self.change(transaction, transitions.fence(state, now), _ignore)
+    def _abort_timed_out(self, transaction: TransactionEntry, now: int) -> None:
+        state = transaction.state
+        if timeouts.has_timed_out(state, now):
+            log.info("aborting the transaction of %s: it timed out after %d ms", transaction.id, state.timeout)
+            self.change(transaction, transitions.fence(state, now), _ignore)
 
-    def _expire(self) -> None:
-        now = self._env.wall_ms()
-        for transaction in list(self.transactions.values()):
-            if not transaction.busy and timeouts.has_expired(transaction.state, now, self._settings.expiration):
-                self._delete(transaction)
+    def _expire(self, transaction: TransactionEntry, now: int) -> None:
+        if timeouts.has_expired(transaction.state, now, self._settings.expiration):
+            self._delete(transaction)
 
     def _delete(self, transaction: TransactionEntry) -> None:
         transaction.busy = True

@@ -1,5 +1,6 @@
 """Tests that a transactional id has one transition at a time, and that the log has its states in their order."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
 )
 from quorate.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
 from quorate.kafka.coordinator.transaction.shard import TransactionShard
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL
 
@@ -128,6 +130,28 @@ def test_unused_id_expires_and_stays_deleted() -> None:
         assert bench.error(describe("open")) == 0
         bench.reload()
     assert bench.history()[-1] is None
+
+
+@pytest.mark.parametrize("resigns", [False, True])
+def test_ids_expire_in_turns(resigns: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.kafka.coordinator.transaction.shard.IDS_PER_TURN", 2)
+    bench = TransactionBench(
+        transactional_id_expiration_ms=1000, transaction_remove_expired_transaction_cleanup_interval_ms=2000
+    )
+    for name in "abcde":
+        bench.load(COMPLETE_COMMIT, name)
+    held: list[Callable[[], None]] = []
+    deleted: list[object] = []
+    monkeypatch.setattr(TurnQueue, "add", lambda _, callback: held.append(callback))
+    monkeypatch.setattr(TransactionShard, "_delete", lambda _, transaction: deleted.append(transaction))
+    bench.advance(5)
+    counts = [len(deleted)]
+    if resigns:
+        bench.resign()
+    while held:
+        held.pop()()
+        counts.append(len(deleted))
+    assert counts == ([2, 2] if resigns else [2, 4, 5])
 
 
 def test_id_does_not_expire_while_its_next_state_is_written() -> None:
