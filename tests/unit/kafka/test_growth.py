@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from tests.support.clock import Clock
@@ -14,11 +15,13 @@ from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.controller import alter_partition
 from quorate.kafka.coordinator import loader
 from quorate.kafka.coordinator.group import shard
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.log import directory
 from quorate.kafka.log.checkpoints import pack_offsets
 from quorate.kafka.log.cleaner import cleaner
 from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.protocol.record_loops import STEP
@@ -146,6 +149,27 @@ def test_a_page_of_partitions_checks_each_placement_once(spy: Spy) -> None:
     response = client.request(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=2, cursor=cursor)
     assert [row["partition_index"] for row in response["topics"][0]["partitions"]] == [4, 5]
     assert len(placements) == 1
+
+
+def test_a_regular_expression_is_matched_only_with_new_topics(monkeypatch: pytest.MonkeyPatch) -> None:
+    image, matched = MetadataImage("c"), Mock(wraps=lambda name: name.startswith("a"))
+    monkeypatch.setattr("quorate.kafka.coordinator.group.consumer.topics.matcher", lambda regex: matched)
+    resolver = TopicResolver(image)
+
+    def change(created: str, deleted: str) -> None:
+        delta = MetadataDelta()
+        delta.deleted = {name.encode(): image.topics.pop(name) for name in deleted.split()}
+        for name in created.split():
+            image.topics[name], delta.topics[name] = TopicImage(name, name.encode(), []), set()
+        resolver.metadata_changed(delta)
+
+    change("a1 a2 b1 b2", "")
+    assert (resolver._matching("a.*"), matched.call_count) == ({"a1", "a2"}, 4)
+    change("a3", "a1")
+    assert (resolver._matching("a.*"), matched.call_count) == ({"a2", "a3"}, 5)
+    for number in range(4):
+        change(f"a{number + 4}", f"a{number + 3}")
+    assert not resolver._matches
 
 
 def test_isr_changes_go_into_bounded_requests(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,32 +40,41 @@ class TopicResolver:
         self.image = image
         self._sizes: dict[bytes, int] = {}
         """The number of partitions by topic id, as of ``version``."""
-        self._matches: dict[str, list[str]] = {}
-        """The topic names that each regular expression matches, as of ``version``."""
+        self._matches: dict[str, tuple[set[str], set[str]]] = {}
+        """For each regular expression, the topic names that it matches, and those created or deleted since."""
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
         """Advance ``version`` if the change can affect a subscription. A new leader or ISR cannot."""
         topics = self.image.topics
         if delta.is_snapshot:
             self._sizes.clear()
+            self._matches.clear()
         for topic_id in delta.deleted:
             self._sizes.pop(topic_id, None)
-        changed = delta.is_snapshot or delta.acls or bool(delta.deleted)
+        changed = {topic.name for topic in delta.deleted.values()}
         for name in topics if delta.is_snapshot else delta.topics:
             topic = topics[name]
             if self._sizes.get(topic.id) != len(topic.partitions):
                 self._sizes[topic.id] = len(topic.partitions)
-                changed = True
-        if changed:
+                changed.add(name)
+        if changed or delta.is_snapshot or delta.acls:
             self.version += 1
-            self._matches.clear()
+            for regex, (_, unchecked) in [*self._matches.items()]:
+                unchecked |= changed
+                if len(unchecked) > len(topics):
+                    del self._matches[regex]  # An expression that is no longer used must not collect names forever.
 
-    def _matching(self, regex: str) -> list[str]:
-        found = self._matches.get(regex)
-        if found is None:
+    def _matching(self, regex: str) -> set[str]:
+        topics = self.image.topics
+        if regex not in self._matches:
             if len(self._matches) >= _CACHED_REGEXES_MAX:
                 self._matches.clear()
-            found = self._matches[regex] = list(filter(matcher(regex), self.image.topics))
+            self._matches[regex] = set(), set(topics)
+        found, unchecked = self._matches[regex]
+        if unchecked:
+            found -= unchecked
+            found.update(filter(matcher(regex), [name for name in unchecked if name in topics]))
+            self._matches[regex] = found, set()
         return found
 
     def partitions(self, topic_id: bytes) -> int:
@@ -87,7 +96,7 @@ class TopicResolver:
 
         @cache
         def resolve(named: tuple[str, ...], regex: str | None, own: MemberAcls | None) -> frozenset[bytes]:
-            candidates = self._matching(regex) if regex else []
+            candidates = self._matching(regex) if regex else ()
             matched = [name for name in candidates if own is None or own.may_describe(name)]
             return frozenset(topics[name].id for name in (*named, *matched) if name in topics)
 
