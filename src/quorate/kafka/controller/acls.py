@@ -13,7 +13,6 @@ from quorate.kafka.metadata.acls import (
     RESOURCE_TYPES,
     Acl,
     acl_of,
-    matches_filter,
     row_of,
 )
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -21,7 +20,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 def create(builder: ResultBuilder, request: Message) -> Message:
     """Handle CreateAcls. An ACL that already exists succeeds without a record."""
-    existing = set(builder.image.acls.values())
+    added: set[Acl] = set()
     results = []
     for row in request["creations"]:
         acl = acl_of(row, pattern="resource_pattern_type")
@@ -30,8 +29,8 @@ def create(builder: ResultBuilder, request: Message) -> Message:
         except KafkaError as error:
             results.append(result(error))
             continue
-        if acl not in existing:
-            existing.add(acl)
+        if acl not in added and not builder.image.acls.has(acl):
+            added.add(acl)
             builder.add("AccessControlEntryRecord", {"id": builder.random.randbytes(16), **row_of(acl)})
         results.append({"error_code": ErrorCode.NONE})
     return {"results": results}
@@ -68,7 +67,7 @@ def delete(builder: ResultBuilder, request: Message) -> Message:
     gone: dict[bytes, None] = {}
     results = []
     for acl_filter in request["filters"]:
-        found = {id_: acl for id_, acl in builder.image.acls.items() if matches_filter(acl_filter, acl)}
+        found = builder.image.acls.matching(acl_filter)
         gone |= dict.fromkeys(found)
         rows = [{"error_code": ErrorCode.NONE, "error_message": None, **row_of(acl)} for acl in found.values()]
         results.append({"error_code": ErrorCode.NONE, "error_message": None, "matching_acls": rows})

@@ -6,7 +6,7 @@ Between two updates the image is consistent.
 
 from typing import Protocol
 
-from quorate.kafka.metadata.acls import Acl
+from quorate.kafka.metadata.acls import AclTable
 from quorate.kafka.metadata.partition_state import MIGRATING, UNASSIGNED, PartitionState
 
 TOPIC = 2
@@ -125,7 +125,7 @@ class MetadataImage:
         """
         self.scram: dict[tuple[str, int], tuple[bytes, bytes, bytes, int]] = {}
         """Salt, stored key, server key and iterations, by user and mechanism (1: SCRAM-SHA-256, 2: SCRAM-SHA-512)."""
-        self.acls: dict[bytes, Acl] = {}
+        self.acls = AclTable()
         """The ACL entries by id. These ids appear only in the metadata log."""
 
     def copy(self) -> "MetadataImage":
@@ -143,7 +143,7 @@ class MetadataImage:
         clone.next_producer_id = self.next_producer_id
         clone.quotas = dict(self.quotas)
         clone.scram = dict(self.scram)
-        clone.acls = dict(self.acls)
+        clone.acls = self.acls.copy()
         return clone
 
     def replace_with(self, other: "MetadataImage") -> None:

@@ -4,7 +4,6 @@ A matching DENY entry wins over any ALLOW entry. Without a matching entry, acces
 ACLs at all and ``allow.everyone.if.no.acl.found`` is set.
 """
 
-from collections.abc import Iterable
 from typing import Final
 
 from quorate.kafka.metadata.acls import (
@@ -38,33 +37,6 @@ _PROBE_NAME: Final = "hardcode"
 """An arbitrary resource name. Kafka uses it to find out whether a principal has access to all resources of a type."""
 
 
-class _AclIndex:
-    """The ACL entries by resource and by principal, so that a decision reads only those that can matter."""
-
-    def __init__(self, acls: Iterable[Acl]) -> None:
-        self._literal: dict[tuple[int, str], list[Acl]] = {}
-        self._prefixed: dict[tuple[int, str], list[Acl]] = {}
-        self._by_principal: dict[str, list[Acl]] = {}
-        for acl in acls:
-            by_name = self._prefixed if acl.pattern == PREFIXED else self._literal
-            by_name.setdefault((acl.type, acl.name), []).append(acl)
-            self._by_principal.setdefault(acl.principal, []).append(acl)
-        self._prefix_lengths = sorted({len(prefix) for _, prefix in self._prefixed})
-
-    def of_resource(self, type: int, name: str) -> list[Acl]:
-        """Return the entries that apply to the resource."""
-        found = [*self._literal.get((type, name), ()), *self._literal.get((type, WILDCARD), ())]
-        for length in self._prefix_lengths:
-            if length > len(name):
-                break
-            found += self._prefixed.get((type, name[:length]), ())
-        return found
-
-    def of_principal(self, principal: str) -> list[Acl]:
-        """Return the entries for the principal, and those for all users."""
-        return [*self._by_principal.get(principal, ()), *self._by_principal.get(WILDCARD_PRINCIPAL, ())]
-
-
 class Authorizer:
     """The authorizer, with a cache of decisions. It implements ``MetadataListener``.
 
@@ -78,18 +50,10 @@ class Authorizer:
         self._super_users = super_users
         self._allow_if_no_acl = everyone
         self._cache: dict[tuple[str, str, int, int, str], bool] = {}
-        self._index: _AclIndex | None = None
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if delta.acls or delta.is_snapshot:
             self._cache.clear()
-            self._index = None
-
-    def _acls(self) -> _AclIndex:
-        """Return the index, which the first decision after a change builds."""
-        if self._index is None:
-            self._index = _AclIndex(self._image.acls.values())
-        return self._index
 
     def authorize(self, principal: str, host: str, operation: int, type: int, name: str) -> bool:
         """Return whether the principal may perform the operation on a resource. ``host`` is the client's IP address."""
@@ -107,7 +71,7 @@ class Authorizer:
 
     def _decide(self, principal: str, host: str, operation: int, type: int, name: str) -> bool:
         sufficient = _IMPLIED_BY.get(operation, (operation,))
-        acls = self._acls().of_resource(type, name)
+        acls = self._image.acls.of_resource(type, name)
         allowed = False
         for acl in acls:
             if not _applies_to(acl, principal, host):
@@ -125,7 +89,7 @@ class Authorizer:
             return True
         own = [
             acl
-            for acl in self._acls().of_principal(principal)
+            for acl in self._image.acls.of_principal(principal)
             if acl.type == type and acl.operation in (operation, ALL) and _applies_to(acl, principal, host)
         ]
         denied = [acl for acl in own if acl.permission == DENY]

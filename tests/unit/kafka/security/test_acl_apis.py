@@ -39,7 +39,7 @@ ENTRIES = [
 
 def builder_with(*entries: Acl) -> ResultBuilder:
     image = MetadataImage("c")
-    image.acls = {bytes([number]): entry for number, entry in enumerate(entries)}
+    image.acls.update({bytes([number]): entry for number, entry in enumerate(entries)})
     return ResultBuilder(image, Random(1), lambda name: None, lambda broker: True)
 
 

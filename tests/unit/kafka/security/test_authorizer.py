@@ -2,6 +2,7 @@
 
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
@@ -15,6 +16,7 @@ from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.metadata.acls import (
     ALL,
     ALLOW,
+    ANY,
     CLUSTER,
     CLUSTER_ACTION,
     CLUSTER_NAME,
@@ -23,15 +25,18 @@ from quorate.kafka.metadata.acls import (
     DESCRIBE,
     GROUP,
     LITERAL,
+    MATCH,
     PREFIXED,
     READ,
     TOPIC,
     WRITE,
     Acl,
+    AclTable,
+    matches_filter,
 )
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.security.authorizer import Authorizer, _AclIndex
+from quorate.kafka.security.authorizer import Authorizer
 from quorate.kafka.security.principals import SslPrincipalMapper
 
 SECURED = 9095
@@ -45,7 +50,7 @@ def acl(name: str, operation: int, permission: int = ALLOW, pattern: int = LITER
 
 def authorizer(*acls: Acl, everyone: bool = False) -> Authorizer:
     image = MetadataImage("c")
-    image.acls = {bytes([number]): entry for number, entry in enumerate(acls)}
+    image.acls.update({bytes([number]): entry for number, entry in enumerate(acls)})
     return Authorizer(image, frozenset(("User:root",)), everyone)
 
 
@@ -114,10 +119,10 @@ def test_super_users_and_open_resources_count_for_a_resource_type() -> None:
 
 def test_a_snapshot_ends_the_cached_decisions() -> None:
     image, delta = MetadataImage("c"), MetadataDelta()
-    image.acls = {b"1": acl("t", READ)}
+    image.acls.update({b"1": acl("t", READ)})
     found = Authorizer(image, frozenset(), False)
     assert found.authorize(ALICE, "h", READ, TOPIC, "t")
-    image.acls, delta.is_snapshot = {}, True
+    image.acls, delta.is_snapshot = AclTable(), True
     found.metadata_changed(image, delta)
     assert not found.authorize(ALICE, "h", READ, TOPIC, "t")
 
@@ -129,18 +134,38 @@ def test_the_cache_of_decisions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
     assert 1 < len(found._cache) <= 3
 
 
-def test_index_finds_the_same_entries_as_a_scan() -> None:
-    random = Random(1)
-    names = ["*", "*a", "a", "ab", "abc", "b", "ba"]
+def filter_of(name: str | None, pattern: int, principal: str | None = None) -> Message:
+    fields = {"resource_name_filter": name, "pattern_type_filter": pattern, "principal_filter": principal}
+    return {**fields, "resource_type_filter": ANY, "host_filter": None, "operation": ANY, "permission_type": ANY}
+
+
+def test_indexes_find_the_same_entries_as_a_scan_while_they_change() -> None:
+    random, table = Random(1), AclTable()
+    names, principals = ["*", "*a", "a", "ab", "abc", "b", "ba"], [ALICE, "User:bob", "User:*"]
     for _ in range(200):
-        entries = [
-            acl(random.choice(names), number, pattern=random.choice((LITERAL, PREFIXED)), type=random.choice((2, 3)))
-            for number in range(random.randrange(8))
-        ]
-        index = _AclIndex(entries)
+        others = {"type": random.choice((2, 3)), "principal": random.choice(principals)}
+        new = acl(random.choice(names), READ, pattern=random.choice((LITERAL, PREFIXED)), **others)
+        table.pop(bytes([random.randrange(12)]), None)
+        assert table.has(new) == (new in table.values())
+        table[bytes([random.randrange(12)])] = new
+        assert set(table.of_principal(ALICE)) == {entry for entry in table.values() if entry.principal != "User:bob"}
         for name in ("", "abcd", *names):
-            scanned = {entry for entry in entries if entry.type == TOPIC and entry.matches_resource(name)}
-            assert set(index.of_resource(TOPIC, name)) == scanned
+            scanned = {entry for entry in table.values() if entry.type == TOPIC and entry.matches_resource(name)}
+            assert set(table.of_resource(TOPIC, name)) == scanned
+        for name_filter in (None, "abcd", *names):
+            row = filter_of(name_filter, random.choice((ANY, MATCH, LITERAL, PREFIXED)), random.choice((None, ALICE)))
+            assert table.matching(row) == {id_: entry for id_, entry in table.items() if matches_filter(row, entry)}
+
+
+def test_a_change_and_a_search_read_no_unrelated_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = AclTable({name.encode(): acl(name, READ) for name in "abcde"})
+    assert table.has(acl("a", READ))
+    indexed, compared = Mock(wraps=table._index), Mock(wraps=matches_filter)
+    monkeypatch.setattr(table, "_index", indexed)
+    monkeypatch.setattr("quorate.kafka.metadata.acls.matches_filter", compared)
+    table[b"z"] = acl("z", READ)
+    assert [*table.matching(filter_of("z", LITERAL))] == [b"z"]
+    assert (indexed.call_count, compared.call_count) == (1, 1)
 
 
 # ---- whole nodes

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.apis.forwarding import ForwardingManager
-from quorate.kafka.metadata.acls import UNKNOWN, Acl, has_unknown_fields, matches_filter
+from quorate.kafka.metadata.acls import UNKNOWN, Acl, has_unknown_fields
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -37,9 +37,8 @@ class AclApis:
             return
         _check(request.message)
         found: dict[tuple[int, str, int], list[Message]] = {}
-        for acl in self._image.acls.values():
-            if matches_filter(request.message, acl):
-                found.setdefault((acl.type, acl.name, acl.pattern), []).append(_entry(acl))
+        for acl in self._image.acls.matching(request.message).values():
+            found.setdefault((acl.type, acl.name, acl.pattern), []).append(_entry(acl))
         request.respond(
             {
                 "resources": [
