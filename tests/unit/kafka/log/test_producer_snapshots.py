@@ -24,6 +24,7 @@ def crowded(**values: int) -> Bench:
     return bench
 
 
+@pytest.mark.patches
 def test_snapshot_has_the_state_at_its_offset_and_takes_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = crowded()
     log = bench.log()
