@@ -143,7 +143,7 @@ def test_indexes_find_the_same_entries_as_a_scan_while_they_change() -> None:
     random, table = Random(1), AclTable()
     names, principals = ["*", "*a", "a", "ab", "abc", "b", "ba"], [ALICE, "User:bob", "User:*"]
     for _ in range(200):
-        others = {"type": random.choice((2, 3)), "principal": random.choice(principals)}
+        others: Message = {"type": random.choice((2, 3)), "principal": random.choice(principals)}
         new = acl(random.choice(names), READ, pattern=random.choice((LITERAL, PREFIXED)), **others)
         table.pop(bytes([random.randrange(12)]), None)
         assert table.has(new) == (new in table.values())
