@@ -30,6 +30,7 @@ DEPENDENCIES = [
     "prometheus-client>=0.21",
     "redis>=5",
     "uvloop>=0.21",
+    "xxhash>=3.5",
 ]
 # google-re2 is required only where it has a wheel, because its source needs a C++ compiler, Abseil and RE2.
 RE2 = [

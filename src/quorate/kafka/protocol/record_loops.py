@@ -8,7 +8,6 @@ length of the data before it is used, and a timestamp, which may have any value,
 nothing else from Quorate, so that it compiles in seconds.
 """
 
-from hashlib import blake2s
 from struct import Struct
 from typing import Final
 
@@ -16,6 +15,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from librt.strings import BytesWriter, read_i64_be
 from librt.vecs import extend, vec
 from mypy_extensions import i64
+from xxhash import xxh3_128_digest
 
 STEP: Final = 2048
 """The number of records and headers that one step reads. Interpreted, it takes a few milliseconds."""
@@ -372,8 +372,9 @@ def _write_varint(out: BytesWriter, value: int) -> None:
 class OffsetMap:
     """The newest offset of up to ``capacity`` keys, in a hash table of ``slots`` entries (Kafka's ``OffsetMap``).
 
-    It stores a digest instead of each key: 128 bits of BLAKE2s over ``secret`` and the key. A collision would delete a
-    record. Among n keys its probability is below n ** 2 / 2 ** 129, also if they were chosen without the secret.
+    It stores a digest instead of each key: the 128 bits of XXH3, with the secret ``seed`` of 64 bits. A collision would
+    delete a record. Among n ordinary keys its probability is about n ** 2 / 2 ** 129. XXH3 is not a cryptographic hash,
+    so that figure is not guaranteed for keys that an attacker chooses.
 
     A bitmap marks the obsolete offsets, from ``first_offset`` on, so that most records are hashed only once. It has a
     fixed size, however far apart the offsets are, and a record outside it is looked up by its key. The caller must add
@@ -382,14 +383,14 @@ class OffsetMap:
     Both are in one array, which is never resized and is freed at once. Call ``allocate`` until it is complete.
     """
 
-    __slots__ = ("_bits", "_first_offset", "_secret", "_slots", "_table", "capacity", "size")
+    __slots__ = ("_bits", "_first_offset", "_seed", "_slots", "_table", "capacity", "size")
 
-    def __init__(self, capacity: int, slots: int, first_offset: int, secret: bytes) -> None:
+    def __init__(self, capacity: int, slots: int, first_offset: int, seed: int) -> None:
         self.capacity = capacity
         self.size = 0
         """The number of keys."""
         self._slots: i64 = max(slots, capacity + 1)
-        self._secret = secret
+        self._seed = seed
         self._first_offset: i64 = first_offset
         self._bits: i64 = 32 * (self._slots // 8 + 1)
         """The length of the bitmap, which takes one byte for each slot."""
@@ -440,7 +441,7 @@ class OffsetMap:
 
     def _find(self, records: RecordCursor, claim: bool) -> i64:
         """Return the position of the slot that has the current record's key, or of the free one where it belongs."""
-        digest = blake2s(self._secret + records.data[records.key_start : records.key_end]).digest()
+        digest = xxh3_128_digest(records.data[records.key_start : records.key_end], self._seed)
         first, second = read_i64_be(digest, 0), read_i64_be(digest, 8)
         table = self._table
         slot: i64 = first % self._slots

@@ -175,7 +175,7 @@ def test_compaction_keeps_the_newest_record_of_each_key(seeds: range) -> None:
         before = [record for data in log for record in records(data, 0, read_batch(data), LIMIT)]
         newest = {record.key: record for record in before if record.key is not None}
         # The bitmap begins before, in or after the records.
-        keys = OffsetMap(len(newest), 0, random.randint((1 << 40) - 40, end), random.randbytes(16))
+        keys = OffsetMap(len(newest), 0, random.randint((1 << 40) - 40, end), random.getrandbits(64))
         for data in log:
             cursor = open_cursor(data, 0, read_batch(data), LIMIT)
             while keys.allocate() or keys.add(cursor, read_batch(data).base_offset):
@@ -201,7 +201,7 @@ def test_compaction_keeps_the_newest_record_of_each_key(seeds: range) -> None:
 def test_bitmap_marks_exactly_the_replaced_records_in_its_range(first_offset: int) -> None:
     """The bitmap has 96 bits. Offset 40 has the only record of its key, and the log has a gap at 70 and after 119."""
     offsets = [*range(70), *range(71, 120), 1 << 40]
-    keys = OffsetMap(2, 16, first_offset, b"secret")
+    keys = OffsetMap(2, 16, first_offset, 1)
     assert not keys.allocate()
     log = {each: build([Record(b"once" if each == 40 else b"k", b"v")], base_offset=each) for each in offsets}
     for offset, data in log.items():
@@ -219,7 +219,7 @@ def test_bitmap_marks_exactly_the_replaced_records_in_its_range(first_offset: in
 @pytest.mark.parametrize("codec", [0, 1])
 def test_large_batch_is_compacted_in_steps(codec: int) -> None:
     data = build([Record(b"%d" % number, None, START_MS) for number in range(3 * STEP)], attributes=codec)
-    keys = OffsetMap(0, 0, 0, b"")
+    keys = OffsetMap(0, 0, 0, 0)
     assert not keys.allocate()
     rules = RecordFilter(keys, 3 * STEP, CleanedTransactionMetadata(), {}, START_MS, 1000, ())
     assert sum(1 for _ in rules.filter_batch(data, 0, read_batch(data))) >= 4 + codec

@@ -31,7 +31,7 @@ log = getLogger(__name__)
 
 _TIME_SLICE: Final = 2 * MILLISECOND
 """The time after which the cleaner yields to the event loop."""
-_SECRET_BYTES: Final = 16
+_SEED_BYTES: Final = 8
 
 
 def clean_if_dirty(partition: PartitionLog, now_ms: int) -> Generator[Step, Any, bool]:
@@ -224,11 +224,11 @@ class _CleaningPass:
         segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
         max_keys = end - partition.segments.containing(dirty).base_offset
         buffer, load_factor = partition.volume.schedule.dedupe_buffer, partition.volume.schedule.dedupe_load_factor
-        secret = partition.volume.env.secret(_SECRET_BYTES)
+        seed = int.from_bytes(partition.volume.env.secret(_SEED_BYTES))
 
         def offset_map(capacity: int) -> OffsetMap:
             """Return a map within the buffer's size, if possible. It is faster with free slots, so it gets some."""
-            return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES), dirty, secret)
+            return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES), dirty, seed)
 
         keys = offset_map(min(max_keys, int(buffer // SLOT_BYTES * load_factor)))
         while keys.allocate():
