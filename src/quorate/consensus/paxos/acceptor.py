@@ -43,7 +43,7 @@ class Acceptor:
         self.has_adopted = False
         """Whether a leader has checked the log since this member started."""
         self.catch_up_to = 0
-        """The decided index in the first heartbeat behind the entries that the leader had to resend, or 0 before it."""
+        """The decided index in the first message without entries behind those that the leader has resent, or 0."""
         self.bound_until = 0
         """The end of the lease. Until then, only the proposer of ``bound_to`` gets a promise."""
         self.bound_to = 0
@@ -149,6 +149,9 @@ class Acceptor:
                 raise RemoteProtocolError(f"entries from {message.first} on do not follow {self.log.last}")
             token = self.append(message.entries)
             self._outbox.send_after(token, sender, Accepted(message.ballot, self.log.last))
+        else:
+            # Like a heartbeat, it follows all resent entries, whose messages may understate the decided index.
+            self.catch_up_to = self.catch_up_to or message.decided
         self.learn(message.decided)
 
     def disconnected(self, sid: int) -> None:

@@ -255,3 +255,11 @@ def test_member_that_does_not_lead_confirms_no_read_and_takes_no_command() -> No
     assert (solo.events, solo.sent) == ([ReadFailed("key")], {2: [ReadReply(5, -1)]})
     with pytest.raises(LocalProtocolError):
         solo.propose("a")
+
+
+def test_the_catch_up_target_comes_with_the_first_message_without_entries() -> None:
+    solo, leader = follower("ab", decided=2), proposer_of(OLD)
+    solo.receive(leader, Accept(OLD, 3, commands("c"), 3))  # More of the chosen entries may follow.
+    assert solo.peer.acceptor.catch_up_to == 0
+    solo.receive(leader, Accept(OLD, 4, commands("d"), 3), Accept(OLD, 5, (), 4))
+    assert solo.peer.acceptor.catch_up_to == 4
