@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from typing import Any, TypeVar
 
@@ -189,16 +189,25 @@ class KafkaService(HostsService):
         Unlike the high watermark, it includes the records that are not committed yet. A paused broker raises OSError.
         """
         sample = f'kafka_log_log_logendoffset{{partition="{partition}",topic="{topic}"}} '
-        offsets = {}
-        for number, member in enumerate(self.members, 1):
-            if member.pid:
-                with closing(HTTPConnection(HOST, member.ports["metrics"], timeout=TIMEOUT / SECOND)) as connection:
+        return {number: value for number, _, value in self._samples(sample)}
+
+    def _samples(self, *prefixes: str) -> list[tuple[int, str, int]]:
+        """Return the member number, name and value of the running members' metrics that begin with a prefix."""
+        rows = {row["name"]: row for row in self._control.request("members")}
+        with ExitStack() as stack:
+            connections = {}
+            for number, member in enumerate(self.members, 1):
+                if (row := rows[member.name])["pid"]:
+                    connection = HTTPConnection(HOST, row["ports"]["metrics"], timeout=TIMEOUT / SECOND)
+                    connections[number] = stack.enter_context(closing(connection))
                     connection.request("GET", "/metrics")
-                    lines = connection.getresponse().read().decode().splitlines()
-                for line in lines:
-                    if line.startswith(sample):
-                        offsets[number] = int(line.removeprefix(sample))
-        return offsets
+            return [
+                (number, name, int(value))
+                for number, connection in connections.items()
+                for line in connection.getresponse().read().decode().splitlines()
+                if line.startswith(prefixes)
+                for name, value in [line.rsplit(" ", 1)]
+            ]
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""
@@ -321,7 +330,9 @@ class KafkaService(HostsService):
         return self._run(kafka_admin.has_clients)
 
     def _remains(self) -> object:
-        return self._run(kafka_admin.dynamic_settings)
+        return self._samples(
+            "quorate_kafka_setting_changes_total", "kafka_controller_kafkacontroller_activebrokercount"
+        )
 
 
 def _encoded(value: bytes | str | None) -> bytes | None:

@@ -9,22 +9,14 @@ from typing import Final
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.kafka import KafkaClient, Partition
 from quorate.inspection.kafka.connections import RetriableError, address_of, check, gather
-from quorate.inspection.kafka.topics import BROKER, LATEST
+from quorate.inspection.kafka.topics import LATEST
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.login import SCRAM_HASHES
 
 _SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SCRAM_ITERATIONS: Final = 4096
 _OPEN_STATES: Final = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"]
-_BROKER_LOGGER, _CLIENT_METRICS, _GROUP = 8, 16, 32
-"""Types of configuration resources."""
 _LEAVE_EPOCH: Final = -1
-_ANY: Final = 1
-"""The value in an ACL filter that matches everything."""
-_ALL_ACLS: Final = {
-    **dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY),
-    **dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter")),
-}
 
 
 async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[str, Message]:
@@ -34,7 +26,7 @@ async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[
         addresses = [broker.address for broker in (await client.cluster()).brokers]
         responses = await gather(client.request(address, api, message) for address in addresses)
         for response in responses:
-            if response.get("error_code", 0) not in (0, ErrorCode.SECURITY_DISABLED):
+            if response.get("error_code"):
                 check(response, f"send {api.name}")
         return dict(zip(addresses, responses, strict=True))
 
@@ -167,25 +159,3 @@ async def _remove_members(client: KafkaClient, name: str) -> None:
     for member in group.members if group.type == "consumer" else ():
         heartbeat = {"group_id": name, "member_id": member.id, "member_epoch": _LEAVE_EPOCH}
         await client.request(address, Api.CONSUMER_GROUP_HEARTBEAT, heartbeat)
-
-
-async def dynamic_settings(client: KafkaClient) -> list[object]:
-    """Return each broker's view of the settings, log levels, features, ACLs, quotas and users, for comparison."""
-    found: list[object] = []
-    for broker in (await client.cluster()).brokers:
-        names = ("", str(broker.id))
-        resources = [{"resource_type": BROKER, "resource_name": name, "configuration_keys": None} for name in names]
-        found.append(await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": resources}))
-        loggers = [{**resources[1], "resource_type": _BROKER_LOGGER}]
-        (result,) = (await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": loggers}))["results"]
-        # Only the levels are compared, because a logger appears when its module is first imported.
-        found.append({row["value"] for row in result["configs"]})
-        software = {"client_software_name": "quorate", "client_software_version": "1"}
-        found.append((await client.request(broker.address, Api.API_VERSIONS, software))["finalized_features"])
-    requests: dict[Api, Message] = {
-        Api.LIST_CONFIG_RESOURCES: {"resource_types": [_CLIENT_METRICS, _GROUP]},
-        Api.DESCRIBE_ACLS: _ALL_ACLS,
-        Api.DESCRIBE_CLIENT_QUOTAS: {},
-        Api.DESCRIBE_USER_SCRAM_CREDENTIALS: {"users": None},
-    }
-    return found + await gather(_request_all(client, api, message) for api, message in requests.items())

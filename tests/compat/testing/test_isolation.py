@@ -31,6 +31,7 @@ from tests.support.processes import ROOT, wait_until
 
 from quorate.common.address import split_host_port
 from quorate.testing import Cluster, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
+from quorate.testing.kafka_admin import add_scram_users
 from quorate.testing.pool import ClusterPool
 from quorate.testing.specs import Spec
 
@@ -103,6 +104,27 @@ def kafka_setting(cluster: Cluster, stack: ExitStack) -> None:
     entry = ConfigEntry("message.max.bytes", "2000", incremental_operation=AlterConfigOpType.SET)
     for done in admin.incremental_alter_configs([ConfigResource("broker", "1", incremental_configs=[entry])]).values():
         done.result(TIMEOUT_S)
+
+
+@leftover(Kafka())
+def kafka_quota(cluster: Cluster, stack: ExitStack) -> None:
+    entity = [{"entity_type": "client-id", "entity_name": "shop"}]
+    entry = {"entity": entity, "ops": [{"key": "producer_byte_rate", "value": 1.0, "remove": False}]}
+    with Wire(*split_host_port(cluster.kafka.hosts)) as wire:
+        assert wire.request("AlterClientQuotas", 1, entries=[entry])["entries"][0]["error_code"] == 0
+
+
+@leftover(Kafka())
+def kafka_user(cluster: Cluster, stack: ExitStack) -> None:
+    cluster.kafka._run(lambda client: add_scram_users(client, "SCRAM-SHA-256", {"shop": "secret"}))
+
+
+@leftover(Kafka())
+def kafka_group_setting(cluster: Cluster, stack: ExitStack) -> None:
+    entry = {"name": "consumer.session.timeout.ms", "config_operation": 0, "value": "50000"}
+    resource = {"resource_type": 32, "resource_name": "shop", "configs": [entry]}
+    with Wire(*split_host_port(cluster.kafka.hosts)) as wire:
+        assert wire.request("IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]["error_code"] == 0
 
 
 @leftover(Kafka())
@@ -233,6 +255,7 @@ def pool() -> Iterator[ClusterPool]:
 
 
 IN_SOAK = (
+    "kafka_group_setting",
     "kafka_feature",
     "kafka_log_level",
     "zookeeper_session_that_cannot_be_listed",
@@ -266,6 +289,7 @@ def test_cluster_with_only_data_is_reused(pool: ClusterPool, spec: Spec) -> None
     pooled = pool.acquire(spec)
     cluster = pooled.cluster
     if spec.name == "kafka":
+        cluster.kafka.create_topic("orders", config={"retention.ms": 3_600_000})
         cluster.kafka.produce("orders", "apples")
         consumer = consumer_of(cluster.kafka, "shop")
         consumer.commit(asynchronous=False)
