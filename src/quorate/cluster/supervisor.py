@@ -56,6 +56,8 @@ _MESSAGE_MAX = 4096
 _PROBE_INTERVAL = 1 * SECOND
 _PROBE_INTERVAL_FAST = 50 * MILLISECOND
 """The probe interval while the child is not serving yet."""
+_PROBE_INTERVAL_START = 5 * MILLISECOND
+"""The same until the cluster is first ready. A master, its replicas and the sentinels start one after another."""
 _USAGE_ERROR = 2
 _FULL_BYTES = 1 << 16
 """With less free space than this, a log may lack its member's last lines."""
@@ -286,7 +288,8 @@ class Supervisor:
                 self._set_role(child, child.reported_role)
             # The regular probes of all children share one wakeup.
             regular = _PROBE_INTERVAL / SECOND - now % (_PROBE_INTERVAL / SECOND)
-            child.probe_at = now + (_PROBE_INTERVAL_FAST / SECOND if child.reported_role in NOT_SERVING else regular)
+            fast = _PROBE_INTERVAL_FAST if self._ready is None else _PROBE_INTERVAL_START
+            child.probe_at = now + (fast / SECOND if child.reported_role in NOT_SERVING else regular)
 
         self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_INTERVAL / SECOND, on_response)
 
