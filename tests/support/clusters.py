@@ -20,10 +20,12 @@ from quorate.testing import Cluster, KvService, Registry, RegistryService, ZooKe
 def running_cluster(**services: Any) -> Iterator[Cluster]:
     """Run a ``Cluster``, and fail if a member exits by itself. The supervisor would hide that by restarting it.
 
+    The members sync their files, so that the tests run the disk code of production.
+
     Args:
         services: The arguments of ``Cluster``.
     """
-    with Cluster(**services) as cluster:
+    with Cluster(**{"fsync": True, **services}) as cluster:
         try:
             yield cluster
         finally:

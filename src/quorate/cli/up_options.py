@@ -77,6 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the name or address that servers give to clients (default: --bind, or for 0.0.0.0 this machine's "
         "main address)",
     )
+    parser.add_argument("--fsync", action="store_true", help="sync the files even in a temporary data folder")
 
 
 def words(arguments: argparse.Namespace) -> list[str]:

@@ -202,6 +202,8 @@ class DataFolder:
             texts = {}
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
+                if self.options.temporary and name not in started:
+                    continue  # It has no later start, which would need the ports that have moved.
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)

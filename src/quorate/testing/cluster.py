@@ -43,6 +43,7 @@ class Cluster:
         kafka: int | Kafka = 0,
         data_dir: str | os.PathLike[str] | None = None,
         log_level: Literal["debug", "info", "warning", "error"] = "info",
+        fsync: bool = False,
     ) -> None:
         """Choose the services to start, each by its specification or by its number of members: 1, 3 or 5.
 
@@ -54,6 +55,7 @@ class Cluster:
             kafka: The Kafka nodes.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
             log_level: The minimum level in the members' logs. With "debug", they include the messages of Paxos and Zab.
+            fsync: Whether the members sync their files even in a temporary directory. With ``data_dir`` they always do.
 
         Raises:
             UsageError: No service was chosen, or an argument is invalid.
@@ -69,6 +71,7 @@ class Cluster:
         self._security = _security_file(self._specs)
         self._kept_data_dir = None if data_dir is None else os.fspath(data_dir)
         self._log_level = log_level
+        self._fsync = fsync
         self._parts: ServiceSet | None = None
         self._supervisor: SupervisorProcess | None = None
         self.data_dir = ""
@@ -103,7 +106,7 @@ class Cluster:
         return self
 
     def _launch(self, further: Sequence[str] = ()) -> SupervisorProcess:
-        options = ["--log-level", self._log_level, *_options(self._specs)]
+        options = ["--log-level", self._log_level, *_options(self._specs), *["--fsync"] * self._fsync]
         return SupervisorProcess(self._specs, [*options, *further], self._kept_data_dir)
 
     def _start_ahead(self) -> None:

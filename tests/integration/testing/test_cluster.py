@@ -24,9 +24,10 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
+from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
-from quorate.testing import Cluster, ClusterError, ZooKeeper
+from quorate.testing import Cluster, ClusterError, Kafka, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
@@ -403,6 +404,28 @@ def test_a_single_member_is_the_leader() -> None:
     with Cluster(zookeeper=1, kafka=1) as cluster:
         for service in (cluster.zookeeper, cluster.kafka):
             assert (service.leader, service.followers) == (service[1], [])
+
+
+@pytest.mark.parametrize(("kept", "fsync"), [(False, False), (False, True), (True, False)])
+def test_only_a_temporary_cluster_omits_fsync(tmp_path: Path, kept: bool, fsync: bool) -> None:
+    with Cluster(zookeeper=1, data_dir=tmp_path if kept else None, fsync=fsync) as cluster:
+        cluster.zookeeper._run(lambda client: client.create("/written"))
+        syncs = int(fields(four_letter_word(*split_host_port(cluster.zookeeper.hosts), "mntr"))["zk_cnt_fsynctime"])
+        assert (syncs > 0) == (kept or fsync or sys.platform != "linux")
+        cluster.zookeeper[1].kill()
+        cluster.zookeeper[1].start()
+        assert "written" in cluster.zookeeper._run(lambda client: client.children("/"))
+
+
+def test_internal_topics_are_small_unless_they_are_configured() -> None:
+    with Cluster(kafka=Kafka(config={"transaction.state.log.num.partitions": 2})) as cluster:
+        cluster.kafka.coordinator_of("shop")
+        cluster.kafka.coordinator_of("shop", transactional=True)
+        topics = cluster.kafka._run(lambda client: client.topics(internal=True, offsets=False))
+    assert {topic.name: len(topic.partitions) for topic in topics} == {
+        "__consumer_offsets": 3,
+        "__transaction_state": 2,
+    }
 
 
 def test_asyncio() -> None:

@@ -25,6 +25,7 @@ from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
+from quorate.runtime.process import syscalls
 
 _DETACH_TIMEOUT = 2 * MINUTE
 _HTTP_HOSTS = "QUORATE_HTTP_HOSTS"
@@ -38,7 +39,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the folder for configuration, data and logs (default: $QUORATE_DATA_DIR, or ./data)",
     )
     parser.add_argument(
-        "--temporary", action="store_true", help="create the data folder, which must not exist, and delete it at exit"
+        "--temporary",
+        action="store_true",
+        help="create the data folder, which must not exist, and delete it at exit; the members omit fsync",
     )
     up_options.add_arguments(parser)
     lifetime = parser.add_mutually_exclusive_group()
@@ -86,7 +89,7 @@ def run(arguments: argparse.Namespace) -> int:
         return _supervise(arguments, release)
     # For a path such as new/../old/., makedirs would not report that the directory exists.
     arguments.data_dir = os.path.realpath(arguments.data_dir)
-    with _temporary(arguments.data_dir):
+    with _temporary(arguments.data_dir), nullcontext() if arguments.fsync else syscalls.without_syncs():
         return _supervise(arguments, release)
 
 
@@ -118,7 +121,8 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     sizes = up_options.services(arguments)
     service_names = [name for name in SERVICES if name in sizes]
     fixed = up_options.ports(arguments, service_names)
-    options = ClusterOptions(up_options.settings(arguments, service_names), *up_options.hosts(arguments))
+    settings = up_options.settings(arguments, service_names)
+    options = ClusterOptions(settings, *up_options.hosts(arguments))._replace(temporary=arguments.temporary)
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     if arguments.security:

@@ -39,6 +39,8 @@ _AUTHENTICATE = b"\0\x24\0\0\0\0\0\1\xff\xff"
 """The header of a SaslAuthenticate v0 request."""
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
+_INTERNAL_PARTITIONS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
+"""The sizes of the internal topics. A test's first group or transaction would wait for 50 new logs on each broker."""
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
@@ -63,6 +65,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "group.initial.rebalance.delay.ms": 0,
         "quorate.metrics.address": f"{HOST}:{ports['metrics']}",
     }
+    if options.temporary:
+        settings |= dict.fromkeys(_INTERNAL_PARTITIONS, 3)
     settings |= {**_security_settings(layout, listener), **options.settings.get("kafka", {})}
     return {**layout.tls_files("kafka"), _FILE: properties_file(settings)}
 

@@ -55,6 +55,8 @@ class ClusterOptions(NamedTuple):
     """The requirements for clients, by service."""
     certificates: Mapping[str, str] = {}
     """The content of the files for TLS, by name."""
+    temporary: bool = False
+    """True if the data directory is deleted at exit."""
 
     @property
     def local_host(self) -> str:

@@ -151,7 +151,7 @@ class FileDisk:
         self.root = os.path.abspath(root)
         self.syncs = SyncStatistics()
         self._loop = loop
-        self._sync = sync
+        self._sync = sync and syscalls.syncs()
         self._slow_sync_ms = slow_sync_ms
         self._closed = False
         self._lock_fd = -1

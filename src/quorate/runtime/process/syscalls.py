@@ -83,6 +83,28 @@ def missing() -> list[str]:
 
 # ---- Files
 
+_syncs = True
+
+
+def syncs() -> bool:
+    """Return whether this process syncs its files. See ``without_syncs``."""
+    return _syncs
+
+
+@contextlib.contextmanager
+def without_syncs() -> Iterator[None]:
+    """Omit all syncs in this process and in its forks, for a directory that is deleted at the end of the block.
+
+    The kernel keeps the writes of a killed process, so only a crash of the machine loses them. The state is in memory
+    only. No variable or file can turn it on, and a program that is executed does not inherit it.
+    """
+    global _syncs
+    before, _syncs = _syncs, False
+    try:
+        yield
+    finally:
+        _syncs = before
+
 
 def fsync(fd: int) -> None:
     """Make a file or a directory durable. Raises OSError.
@@ -90,6 +112,8 @@ def fsync(fd: int) -> None:
     On macOS, fsync(2) leaves the data in the drive's cache, and F_FULLFSYNC empties that. Some file systems, such as
     network shares, have only the former. Any other error is raised, because a second sync could hide the loss.
     """
+    if not _syncs:
+        return
     if _FULLFSYNC is not None:
         try:
             fcntl.fcntl(fd, _FULLFSYNC)
@@ -102,7 +126,7 @@ def fsync(fd: int) -> None:
 
 def fdatasync(fd: int) -> None:
     """Make the contents and the size of a file durable. Raises OSError."""
-    if _FDATASYNC and _FULLFSYNC is None:
+    if _syncs and _FDATASYNC and _FULLFSYNC is None:
         _os.fdatasync(fd)
     else:
         fsync(fd)
