@@ -249,7 +249,7 @@ class Applications:
             self._delta.remove(self._changes.pop(key).position)
         change = self._changes[key] = _Change(self._env.now() + DELTA_RETENTION, (app, next(self._sequence)))
         self._delta.add(change.position, entry)
-        # More are dropped than added. One log entry can have many changes, so each must stay cheap.
+        # Dropping two for each new change keeps up. A higher limit would slow a log entry that has many changes.
         self._drop_old_changes(2)
 
     def _drop_old_changes(self, limit: int = _DROP_BATCH_SIZE) -> bool:

@@ -122,3 +122,11 @@ def test_searches_follow_each_change(servers: VirtualServers) -> None:
     assert shown() == (["n"], ["api"], ["api.node.dc1.consul."], ["v2"], True, ["10.1.1.1"])
     servers.put("catalog/deregister", {"Node": "api"})
     assert shown() == ([], [], [], None, True, [])
+
+
+def test_each_query_of_a_service_shows_the_same_node_of_a_member_without_an_agent(servers: VirtualServers) -> None:
+    service = {"Service": "local", "Tags": ["v1"]}
+    servers.put("catalog/register", {"Node": "node-2", "Address": "10.0.0.2", "Service": service})
+    for query in ("", "?tag=v1", "?filter=Service.Port==0"):
+        (entry,) = servers.get(f"health/service/local{query}")
+        assert [check["CheckID"] for check in entry["Checks"]] == ["serfHealth"], query

@@ -122,9 +122,10 @@ class CatalogBackend:
                     _index(self._labeled, label, record.key, present)
 
     def search(self, kind: str, value: str = "") -> tuple[list[Node], list[Instance]]:
-        """Return the nodes and the instances with an "address", a check "status" except passing, or "mesh" fields.
+        """Return the nodes and the instances that have a label.
 
-        The caller must test the nodes, because those of all members are among them.
+        ``kind`` is "address", "status" for a check's status other than passing, or "mesh", which has no value. The
+        members' nodes are always included, so the caller must filter the nodes.
         """
         keys = sorted(self._labeled.get((kind, value), ()))
         names = dict.fromkeys([*[key.node for key in keys if not key.service], *self.registry.members.alive])
@@ -166,10 +167,9 @@ class CatalogBackend:
 
     def _member_node(self, name: str) -> Node:
         """Return a live member's node. It has no record until the member's agent has joined."""
-        host = self.registry.members.alive[name].rpartition(":")[0].strip("[]")
         node = self.catalog.nodes().get(name)
         if node is None or not node.created:
-            node = derived_node(name, host)
+            node = derived_node(name, self.registry.members.alive[name].rpartition(":")[0].strip("[]"))
         return node if node.agent else node.with_check(_MEMBER_ALIVE)
 
     def nodes(self) -> dict[str, Node]:
@@ -214,8 +214,8 @@ class CatalogBackend:
     ) -> tuple[int, Callable[[], bytes]]:
         """Return the index and the body of a list, as a ``ListReader`` does. Equal requests share the body.
 
-        ``make`` builds it before ACLs apply. It may read the whole catalog, or only ``service`` and its nodes, or
-        ``only_nodes``. The body is kept until that part changes.
+        ``make`` builds it before ACLs apply. It may read the whole catalog. With ``service``, it may read only that
+        service and its nodes, and with ``only_nodes`` only the nodes. The body is kept until that part changes.
         """
         service = self.service_name(service)
         index = self.index_of(service) if service else self.catalog.index

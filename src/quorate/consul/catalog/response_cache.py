@@ -23,12 +23,20 @@ class _Entry(NamedTuple):
 
 
 class EntryCache:
-    """The encoded entries of one endpoint. ``entry`` builds an instance's JSON object, and ``encode`` encodes it."""
+    """The encoded entries of one endpoint.
+
+    ``node_of`` returns an instance's node, ``entry`` builds the JSON object of both, and ``encode`` encodes it.
+    """
 
     def __init__(
-        self, catalog: Catalog, entry: Callable[[Instance, Node], JsonObject], encode: Callable[[object], bytes]
+        self,
+        catalog: Catalog,
+        node_of: Callable[[Instance], Node],
+        entry: Callable[[Instance, Node], JsonObject],
+        encode: Callable[[object], bytes],
     ) -> None:
         self._catalog = catalog
+        self._node_of = node_of
         self._build_entry = entry
         self._encode = encode
         self._entries: dict[Key, _Entry] = {}
@@ -58,13 +66,13 @@ class EntryCache:
 
     def _known(self, instance: Instance) -> _Entry | None:
         found = self._entries.get(instance.key)
-        good = found is not None and found.instance is instance and found.node == self._catalog.node_of(instance)
+        good = found is not None and found.instance is instance and found.node == self._node_of(instance)
         return found if good else None
 
     def _entry(self, instance: Instance) -> _Entry:
         found = self._known(instance)
         if found is None:
-            node = self._catalog.node_of(instance)
+            node = self._node_of(instance)
             entry = self._build_entry(instance, node)
             found = _Entry(instance, node, self._encode(entry), is_passing(entry.get("Checks", ())))
             self._entries[instance.key] = found

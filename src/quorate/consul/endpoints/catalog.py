@@ -25,7 +25,7 @@ class CatalogEndpoints:
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
         self._entries = EntryCache(
-            backend.catalog, partial(catalog_service_json, datacenter=backend.datacenter), encode_json
+            backend.catalog, backend.node_of, partial(catalog_service_json, datacenter=backend.datacenter), encode_json
         )
 
     # ---- reads

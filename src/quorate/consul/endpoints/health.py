@@ -31,7 +31,9 @@ class HealthEndpoints:
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
-        self._entries = EntryCache(backend.catalog, partial(health_json, datacenter=backend.datacenter), encode_json)
+        self._entries = EntryCache(
+            backend.catalog, backend.node_of, partial(health_json, datacenter=backend.datacenter), encode_json
+        )
         self._shared_queries: dict[tuple[str, bool], SharedQuery] = {}
 
     def service(self, request: Request, rest: str) -> Pending:
