@@ -1,1 +1,1 @@
-"""How memory, restart time and the longest turn of the event loop grow with the size of a service."""
+"""How the cost of each request, memory, restart time and the longest turn grow with the data of a service."""

@@ -1,46 +1,78 @@
-"""Measure how the cost of a service grows over three sizes, a factor of ten apart.
+"""Measure how the costs of a service grow with each kind of its data, over three sizes that are a factor of ten apart.
 
     python -m benchmarks.growth zookeeper kv
-    python -m benchmarks.growth kv --sizes 1000
+    python -m benchmarks.growth kafka --data groups ACLs --quick
 
-``--write`` updates the section of each table in docs/benchmarks/growth.md. Each table has a module in this package with
-``UNIT`` (what a size counts), ``SIZES`` and ``measure(measurement, folder)``, which stops the servers that it starts.
+``--write`` updates the section of each service in docs/benchmarks/growth.md.
 """
 
 import argparse
-import importlib
+import resource
+import subprocess
+import sys
 import tempfile
+import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from benchmarks import report
-from benchmarks.growth.measurement import Measurement, table
+from benchmarks.growth import kafka, kv, registry, sentinel, zookeeper
+from benchmarks.growth.measurement import Measurement, rows
+from benchmarks.growth.service import Data, Service
 
-TABLES = (
-    "zookeeper",
-    "kafka_partitions",
-    "kafka_groups",
-    "kv",
-    "registry",
-    "sentinel",
-)
+SERVICES: dict[str, tuple[Callable[[Measurement], Service], Mapping[str, Data]]] = {
+    "zookeeper": (zookeeper.ZooKeeper, zookeeper.DATA),
+    "kafka": (kafka.Kafka, kafka.DATA),
+    "kv": (kv.Store, kv.DATA),
+    "registry": (registry.Registry, registry.DATA),
+    "sentinel": (sentinel.Sentinel, sentinel.DATA),
+}
+_HEAD = "| | small | medium | large |\n| --- | ---: | ---: | ---: |"
+_REPETITIONS = 4
+_IDLE_S = 0.2
+
+
+def _measure(service: Service, data: Data) -> Measurement:
+    measurement = service.measurement
+    with tempfile.TemporaryDirectory(prefix="quorate-growth-") as folder, service:
+        service.start(Path(folder), **data.options)
+        with measurement.phase("filling"):
+            data.fill(service)
+        measurement.record_memory()
+        with measurement.phase("requests"):
+            for number in range(_REPETITIONS):
+                service.requests(number)
+                service.cost("the unrelated write", service.write)
+                service.cost(f"no request for {_IDLE_S} s", time.sleep, _IDLE_S)
+        if data.events:
+            data.events(service)
+    return measurement
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.growth", description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("tables", nargs="*", metavar="TABLE", help=f"any of {', '.join(TABLES)} (default: all)")
-    parser.add_argument("--sizes", type=int, nargs="+", help="the sizes to measure (default: those of each table)")
-    arguments = report.parse(parser)
-    if unknown := [name for name in arguments.tables if name not in TABLES]:
-        parser.error(f"unknown table {unknown[0]}: expected any of {', '.join(TABLES)}")
-    for name in arguments.tables or TABLES:
-        module = importlib.import_module(f"benchmarks.growth.{name}")
-        machine = report.machine()
-        measurements = [Measurement(size) for size in arguments.sizes or module.SIZES]
-        for measurement in measurements:
-            with tempfile.TemporaryDirectory(prefix="quorate-growth-") as folder:
-                module.measure(measurement, Path(folder))
-        text = f"{table(module.UNIT, measurements)}\n\n{machine}."
-        print(text, flush=True)
+    parser.add_argument("services", nargs="*", metavar="SERVICE", help=f"any of {', '.join(SERVICES)} (default: all)")
+    units = sorted({unit for _, kinds in SERVICES.values() for unit in kinds})
+    parser.add_argument("--data", nargs="+", choices=units, default=units, help="the kinds of data (default: all)")
+    parser.add_argument("--quick", action="store_true", help="omit the largest size")
+    arguments = report.parse(parser, plots=False)
+    if unknown := [name for name in arguments.services if name not in SERVICES]:
+        parser.error(f"unknown service {unknown[0]}: expected any of {', '.join(SERVICES)}")
+    if arguments.write and (arguments.quick or arguments.data != units):
+        parser.error("--write cannot be combined with --data or --quick: a section shows all data at all sizes")
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # The servers inherit this limit.
+    version = subprocess.check_output([sys.executable, "-m", "quorate", "--version"], text=True).strip()
+    divisors = (100, 10) if arguments.quick else (100, 10, 1)
+    for name in arguments.services or SERVICES:
+        service, kinds = SERVICES[name]
+        machine, table = report.machine(version), [_HEAD]
+        print(f"\n## {name}\n\n{_HEAD}")
+        for unit, data in kinds.items():
+            if unit in arguments.data:
+                measurements = [_measure(service(Measurement(data.largest // one)), data) for one in divisors]
+                table.append(rows(unit, measurements))
+                print(table[-1], flush=True)
         if arguments.write:
-            report.write(f"growth {name}", text)
+            report.write(f"growth {name}", "\n".join([*table, "", f"{machine}."]))
     return 0
