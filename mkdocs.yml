@@ -120,6 +120,7 @@ nav:
       - benchmarks/kv.md
       - benchmarks/transactions.md
       - benchmarks/growth.md
+      - benchmarks/cliffs.md
       - benchmarks/tls.md
       - benchmarks/up.md
       - benchmarks/simulation.md

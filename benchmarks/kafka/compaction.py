@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Iterator
 
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from benchmarks.comparison import BASELINE, Sample
@@ -15,7 +16,7 @@ from quorate.kafka.protocol.checksum import crc32c
 _BATCH = 1000
 _UPDATED = 4
 """One key in this many gets a second record, so the cleaner has to rewrite each batch of the first records."""
-_CONFIG = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}
+CONFIG = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}
 """With this ratio, a cleaner that needs several passes goes on until the log is clean."""
 _AGE_MS = 8 * 24 * 3600 * 1000
 """The records are older than the default ``segment.ms``, so a current record closes their segment."""
@@ -48,18 +49,29 @@ def _batches(count: int, step: int) -> Iterator[bytes]:
 
 
 def _compact(target: ClusterUnderTest, keys: int) -> float:
-    """Return the CPU microseconds per record, from closing the segment until a consumer sees the compacted log."""
-    with target.topic(1, replicated=False, config=_CONFIG) as topic, target.connect() as wire:
-        for step in (1, _UPDATED):
-            raw.produce(wire, (raw.produce_frame(topic, batch) for batch in _batches(keys // _BATCH, step)))
-        os.sync()  # Otherwise the broker would sync the closed segment during the measurement.
+    """Return the CPU microseconds per record."""
+    with target.topic(1, replicated=False, config=CONFIG) as topic, target.connect() as wire:
+        records = fill(wire, topic, keys)
         cpu = target.stopwatch(target.first)
-        raw.produce(wire, [raw.produce_frame(topic, build([Record(b"last", b"", raw.now_ms())]))])
+        compact(wire, topic, keys)
+        return cpu() / records * 1e6
 
-        def is_compacted() -> bool:
-            """Only the end of the segment makes records of this batch obsolete."""
-            time.sleep(_POLL_SECONDS)
-            return int.from_bytes(raw.fetch(wire, topic, keys - 1, 1)[_COUNT]) == _BATCH - _BATCH // _UPDATED
 
-        wait_until(is_compacted, TIMEOUT, f"{topic} is compacted")
-        return cpu() / (keys + keys // _UPDATED) * 1e6
+def fill(wire: Wire, topic: str, keys: int) -> int:
+    """Write the keys to the active segment, and some of them again. Return the number of records."""
+    for step in (1, _UPDATED):
+        raw.produce(wire, (raw.produce_frame(topic, batch) for batch in _batches(keys // _BATCH, step)))
+    os.sync()  # Otherwise the broker would sync the closed segment during the measurement.
+    return keys + keys // _UPDATED
+
+
+def compact(wire: Wire, topic: str, keys: int) -> None:
+    """Close the segment that ``fill`` wrote, and wait until a consumer sees the compacted log."""
+    raw.produce(wire, [raw.produce_frame(topic, build([Record(b"last", b"", raw.now_ms())]))])
+
+    def is_compacted() -> bool:
+        """Only the end of the segment makes records of this batch obsolete."""
+        time.sleep(_POLL_SECONDS)
+        return int.from_bytes(raw.fetch(wire, topic, keys - 1, 1)[_COUNT]) == _BATCH - _BATCH // _UPDATED
+
+    wait_until(is_compacted, TIMEOUT, f"{topic} is compacted")
