@@ -13,8 +13,8 @@ log = getLogger(__name__)
 def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     """Delete the segments before the log start offset, and those that exceed the retention time or size.
 
-    Time and size apply only if ``cleanup.policy`` is known to include ``delete``. While the producer snapshot at the
-    new start of the log is pending, the segments stay: a crash would leave no other record of their producers.
+    Time and size apply only if ``cleanup.policy`` is known to include ``delete``. A segment stays while the producer
+    snapshot at its end is pending, because a crash would leave no other record of its producers.
     """
     _delete(
         partition,
@@ -59,13 +59,13 @@ def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool
         if not predicate(segment, following):
             break
         deletable.append(segment)
-    if not deletable:
-        return
     if len(deletable) == len(segments):
         partition.roll(partition.end_offset)
-    start = segments[len(deletable)].base_offset
-    if start in partition.segments.pending_snapshots:
+    while deletable and segments[len(deletable)].base_offset in partition.segments.pending_snapshots:
+        deletable.pop()
+    if not deletable:
         return
+    start = segments[len(deletable)].base_offset
     log.info(
         "%s: deleting %d segments, starting at offset %d", partition.folder, len(deletable), deletable[0].base_offset
     )

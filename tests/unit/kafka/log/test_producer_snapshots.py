@@ -93,3 +93,15 @@ def test_log_that_rolls_quickly_holds_few_copies_of_the_state() -> None:
     assert len(log.segments.pending_snapshots) == 4
     bench.settle()
     assert bench.snapshots() == [*range(COUNT, COUNT + 7)]
+
+
+def test_retention_progresses_while_the_newest_snapshots_are_always_pending() -> None:
+    bench = crowded(retention_bytes=0)
+    log = bench.log()
+    for _ in range(7):
+        log.roll(log.end_offset)
+        append(log)
+    log.high_watermark = log.end_offset - 1
+    delete_old_segments(log, START_MS)
+    assert (log.start_offset, min(log.segments.pending_snapshots)) == (COUNT + 2, COUNT + 3)
+    assert len(bench.restart().producers.states) == COUNT

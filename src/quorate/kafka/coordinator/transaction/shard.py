@@ -162,7 +162,7 @@ class TransactionShard:
         )
 
     def _every(self, interval: int, check: _Check) -> None:
-        """Check all ids in ``interval`` milliseconds, and again that long after the last of them."""
+        """Run ``check`` on all ids periodically, with ``interval`` milliseconds before each pass."""
         self._timers[check] = self._env.call_at(
             self._env.now() + interval * MILLISECOND,
             lambda: self._check_some(interval, check, [*self.transactions.values()], 0),
