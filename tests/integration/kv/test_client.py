@@ -36,6 +36,7 @@ from quorate.kv.client import (
     version_is,
 )
 from quorate.kv.client.aio import Client as AsyncClient
+from quorate.kv.client.records import Page
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.testing import Kv, KvService
@@ -135,6 +136,30 @@ def test_large_values_shorten_the_history(kv: Client) -> None:
     last = kv.get("other")
     assert last is not None
     assert kv.get("other", revision=last.modified - 1) is not None
+
+
+def test_a_list_starts_again_if_its_revision_is_compacted(
+    cluster: KvService, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def page_and_compact(*arguments: Any, **options: Any) -> Page:
+        found = await page(*arguments, **{**options, "limit": 1})
+        if values:
+            other.put("a", values.pop())
+            other.compact(found.revision + 1)
+        return found
+
+    page, values = kv._inner._requests.page, [b"new"]
+    kv.commit([], [put("a", b"old"), put("b", b"old")])
+    monkeypatch.setattr(kv._inner._requests, "page", page_and_compact)
+    with store_client(cluster) as other:
+        items = kv.list()
+        assert [item.value for item in items] == [b"new", b"old"]
+        values.append(b"newer")
+        with pytest.raises(CompactedError):
+            kv.list(revision=items[0].modified)
+        values += [b"again"] * 10_000
+        with pytest.raises(DeadlineExceededError):
+            kv.list(timeout=0.05)
 
 
 def test_manual_compaction(cluster: KvService, kv: Client) -> None:

@@ -187,7 +187,8 @@ class Client:
     ) -> Sequence[Item]:
         """List the keys with a prefix, or in a range.
 
-        The keys come from one consistent state. Pass ``revision`` to read the same state in several calls.
+        The keys come from one consistent state. Pass ``revision`` to read the same state in several calls. Without it,
+        the listing starts again if its state is compacted before the last page is read.
 
         Args:
             prefix: The prefix of the keys. If it is not empty, ``start`` and ``end`` are ignored.
@@ -208,15 +209,24 @@ class Client:
         deadline, seconds = self._deadline(timeout)
         first, last = _range(prefix, start, end)
         found: list[Item] = []
+        key, at = first, revision
         while True:
             left = limit - len(found) if limit else 0
-            page = await self._requests.page(
-                first, last, deadline, seconds, limit=left, revision=revision, staleness=staleness, keys_only=keys_only
-            )
+            try:
+                page = await self._requests.page(
+                    key, last, deadline, seconds, limit=left, revision=at, staleness=staleness, keys_only=keys_only
+                )
+            except CompactedError as error:
+                if revision:
+                    raise
+                if asyncio.get_running_loop().time() >= deadline:
+                    raise DeadlineExceededError("list", seconds, False, str(error)) from None
+                found, key, at = [], first, 0
+                continue
             found += page.items
             if not page.next or (limit and len(found) >= limit):
                 return found
-            first, revision = page.next, revision or page.revision
+            key, at = page.next, at or page.revision
 
     # ---- Writes
 
