@@ -21,6 +21,7 @@ from tests.support.recordings import Original, Recording
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import environment
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence.store import SNAP_SIZE
 
 PROBE = Path(__file__).parents[2] / "support" / "ApacheConfig.java"
 
@@ -273,7 +274,7 @@ def values(config: MemberConfig) -> dict[str, object]:
         "SecureClientPortAddress": config.secure_address,
         "Distributed": not config.standalone,
         "SnapCount": config.snap_count,
-        "SnapSize": config.snap_size_limit,
+        "SnapSize": SNAP_SIZE if config.snap_size_limit is None else config.snap_size_limit,
         "GlobalOutstandingLimit": config.global_outstanding_limit,
         "SkipAcl": config.skip_acl,
         "EnforceQuota": config.enforce_quota,

@@ -76,8 +76,11 @@ class MemberConfig(RequestSettings):
     four_letter_words: frozenset[str] = frozenset(("srvr",))
 
     snap_count: int = 100_000
-    snap_size_limit: int = 4_194_304 * 1024
-    """The bytes of log after which a snapshot is taken. With 0 or less, only ``snap_count`` applies."""
+    snap_size_limit: int | None = None
+    """The bytes of log after which a snapshot is taken. With 0 or less, only ``snap_count`` applies.
+
+    With None, the limit depends on the size of the tree.
+    """
     trust_empty_snapshot: bool = False
     """Whether a log without a snapshot is replayed, which upgrades from 3.4 need."""
     snapshot_compression: str = PLAIN

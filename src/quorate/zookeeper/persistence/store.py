@@ -50,10 +50,12 @@ _log = logging.getLogger(__name__)
 
 _PAUSE_FACTOR: Final = 2
 """While the member serves, the snapshot writer pauses this many times as long as it works."""
+SNAP_SIZE: Final = 4 << 30
+"""ZooKeeper's default for ``snapSizeLimitInKb``, in bytes."""
 _REPLAYED_BYTES: Final = 192 << 20
 _REPLAYED_TREES: Final = 4
-"""A restart reads the log since the last snapshot into memory. So ``snap_size`` is lowered to ``_REPLAYED_BYTES``, or
-to this many times the size of the tree if that is more, which keeps snapshots a small part of all writes.
+"""A restart reads the log since the last snapshot into memory. So the default limit is ``_REPLAYED_BYTES``, or this
+many times the size of the tree if that is more, up to ``SNAP_SIZE``. Snapshots then stay a small part of all writes.
 """
 
 
@@ -63,7 +65,7 @@ class StoreSettings:
     Attributes:
         preallocate: The step by which log files grow; 0 disables preallocation.
         snap_count: A snapshot is due after a random number of transactions between half of this and all of it.
-        snap_size: The same, for bytes of log; 0 or less disables it.
+        snap_size: The same, for bytes of log; 0 or less disables it. With None, it depends on the size of the tree.
         snapshot_turn: The bytes of a snapshot that are written in one slice.
         log_size: The size at which a new log file starts. With 0, only a snapshot starts one.
         trust_empty_snapshot: Whether a log without a snapshot is replayed, which upgrades from ZooKeeper 3.4 need.
@@ -79,7 +81,7 @@ class StoreSettings:
         *,
         preallocate: int = 64 << 20,
         snap_count: int = 100_000,
-        snap_size: int = 4 << 30,
+        snap_size: int | None = None,
         snapshot_turn: int = TURN_BYTES,
         log_size: int = 0,
         trust_empty_snapshot: bool = False,
@@ -476,8 +478,9 @@ class Store:
         if zxid <= self.snapshot_zxid:
             return False
         log = self._txn_log
+        size = self._settings.snap_size
         if log.appended_txns - self._txns_at <= self._txns_due and (
-            self._settings.snap_size <= 0 or log.appended_bytes - self._bytes_at <= self._bytes_due
+            (size is not None and size <= 0) or log.appended_bytes - self._bytes_at <= self._bytes_due
         ):
             return False
         return self._writer is None and not self._exclusive and self._error is None
@@ -580,9 +583,10 @@ class Store:
         self._bytes_at = log.appended_bytes
         # The thresholds are random, so that the members of an ensemble do not take snapshots at the same time.
         self._txns_due = half + self._env.random.randrange(half)
-        half = max(self._settings.snap_size // 2, 1)
-        limit = min(2 * half, max(_REPLAYED_BYTES, _REPLAYED_TREES * size_of(tree)))
-        self._bytes_due = (half + self._env.random.randrange(half)) * limit // (2 * half)
+        limit = self._settings.snap_size
+        if limit is None:
+            limit = min(SNAP_SIZE, max(_REPLAYED_BYTES, _REPLAYED_TREES * size_of(tree)))
+        self._bytes_due = limit * self._env.random.randrange(SNAP_SIZE // 2, SNAP_SIZE) // SNAP_SIZE
 
     # ---- sizes, for monitoring
 

@@ -138,7 +138,7 @@ def test_defaults_match_apache() -> None:
     assert config.client_address == Address("0.0.0.0", 2181)
     assert config.max_client_connections == 60
     assert config.max_buffer == 1048575
-    assert (config.snap_count, config.snap_size_limit, config.preallocate) == (100_000, 4 << 30, 64 << 20)
+    assert (config.snap_count, config.snap_size_limit, config.preallocate) == (100_000, None, 64 << 20)
     assert (config.purge_snapshots_kept, config.purge_interval) == (3, 0)
     assert config.four_letter_words == {"srvr"}
     assert (config.admin_enabled, config.admin_address, config.admin_command_url) == (
@@ -202,7 +202,7 @@ electionAlg=3
     assert (config.max_client_connections, config.client_port_listen_backlog) == (0, 50)
     assert (config.tick_time, config.min_session_timeout, config.max_session_timeout) == (500, 1000, 40000)
     assert (config.snap_count, config.preallocate) == (1000, 102400)
-    assert config.snap_size_limit < 0
+    assert config.snap_size_limit == -1024
     assert (config.purge_snapshots_kept, config.purge_interval) == (5, 24 * 3600 * 1000)
     assert (config.max_buffer, config.global_outstanding_limit, config.commit_log_count) == (4194304, 10, 700)
     assert not config.leader_serves

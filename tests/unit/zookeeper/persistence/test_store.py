@@ -341,7 +341,10 @@ class TestSnapshots:
             session.do(session.store.settle)
             assert session.store.should_snapshot(101)
 
-    def test_snapshot_is_due_by_log_size(self, tmp_path: Path) -> None:
+    @pytest.mark.patches
+    def test_snapshot_is_due_by_the_configured_log_size(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """The setting also applies if it is above the limit that the store would choose."""
+        monkeypatch.setattr("quorate.zookeeper.persistence.store._REPLAYED_BYTES", 10_000)
         settings = StoreSettings(preallocate=0, snap_count=100_000, snap_size=100_000)
         with Session(tmp_path, settings) as session:
             session.recover()
