@@ -6,9 +6,9 @@ replaces it. The old one ends after its last supervisor.
 """
 
 import atexit
+import io
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -43,12 +43,16 @@ class ForkedSupervisor:
             self._channel.sendall(json.dumps(message).encode() + b"\n")
 
     def wait(self, timeout: float | None = None) -> None:
+        """Wait for the supervisor's end, and discard its unread output."""
         if self in _client.supervisors:
-            hang_up = select.poll()
-            with suppress(ValueError):  # another thread has waited, and closed it
-                hang_up.register(self._channel, 0)
-                if not hang_up.poll(None if timeout is None else timeout * 1000):
-                    raise subprocess.TimeoutExpired("quorate up", timeout or 0)
+            try:
+                self._channel.settimeout(timeout)
+                while self._channel.recv(io.DEFAULT_BUFFER_SIZE):
+                    pass
+            except TimeoutError:
+                raise subprocess.TimeoutExpired("quorate up", timeout or 0) from None
+            except OSError:
+                pass  # The server has died, or another thread has waited and closed the channel.
             _client.supervisors.discard(self)
             self._channel.close()  # The descriptor stays open as long as ``stdout`` does.
 

@@ -1,6 +1,7 @@
 """The fork server behind ``Cluster``: what a cluster inherits, and what ends with which process."""
 
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -80,6 +81,15 @@ def test_a_cluster_gets_the_current_environment_and_directory(folder: str, monke
             assert Path(folder, "data", CONTROL).read_text().startswith(folder)
             assert Path(folder, "data", KEY).read_text() != Path(first.data_dir, KEY).read_text()
     assert os.listdir(folder) == ["data"]
+
+
+def test_close_does_not_need_poll(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Libraries for green threads remove ``select.poll``, or emulate only a part of it."""
+    with closing(Cluster(kv=1).start()) as cluster, monkeypatch.context() as patch:
+        supervisor = supervisor_of(cluster)
+        patch.delattr(select, "poll")
+        cluster.close()
+        assert has_ended(supervisor)
 
 
 def test_clusters_outlive_their_threads_and_a_replaced_server() -> None:
