@@ -17,6 +17,8 @@ FAULTS = "QUORATE_FAULTS"
 _WATCHDOG_PID = "WATCHDOG_PID"
 ELECTING = "electing"
 """The role of a member that is not serving clients yet."""
+PROXY = "proxy"
+"""The role of the process that stands for a service's servers in ``quorate up --upstream``."""
 
 
 class ServiceManager:

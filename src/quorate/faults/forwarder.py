@@ -1,0 +1,104 @@
+"""Relays a client's connection to a server in another process."""
+
+import logging
+from collections.abc import Callable, Iterable
+
+from quorate.common.environment import Connection, Handler
+
+log = logging.getLogger(__name__)
+
+Address = tuple[str, int]
+Route = Callable[[str, str, int], Address]
+"""Takes a service, and the host and port of one of its servers. Returns the proxy's address for that server."""
+
+
+class Rewriter:
+    """Changes the bytes of one connection. This class passes them as they are.
+
+    Both methods take any piece of the stream, and return the bytes to send now. They raise RemoteProtocolError.
+    """
+
+    def request(self, data: bytes) -> bytes:
+        return data
+
+    def response(self, data: bytes) -> bytes:
+        return data
+
+
+class Forwarder:
+    """The handler of a client's connection. It relays to the first server that one of ``connectors`` reaches.
+
+    Each side is read only while the other takes its data. If one ends, the other gets the queued data and is closed.
+    """
+
+    def __init__(self, connectors: Iterable[Callable[[Handler], None]], rewriter: Rewriter | None = None) -> None:
+        self._connectors = iter(connectors)
+        self._rewriter = rewriter or Rewriter()
+        self._client: Connection | None = None
+        self._server: Connection | None = None
+        self._early = b""
+        """The requests that were already read when the connection to the server was being opened."""
+
+    def connected(self, connection: Connection) -> None:
+        self._client = connection
+        connection.pause_reading()
+        next(self._connectors)(_ServerSide(self))
+
+    def received(self, data: bytes) -> None:
+        data = self._rewriter.request(data)
+        if self._server is None:
+            self._early += data
+        elif data:
+            self._server.write(data)
+
+    def writing_paused(self) -> None:
+        if self._server is not None:
+            self._server.pause_reading()
+
+    def writing_resumed(self) -> None:
+        if self._server is not None:
+            self._server.resume_reading()
+
+    def closed(self, reason: str) -> None:
+        self._client = None
+        if self._server is not None:
+            self._server.close()
+
+
+class _ServerSide:
+    """The handler of a forwarder's connection to the server."""
+
+    def __init__(self, forwarder: Forwarder) -> None:
+        self._forwarder = forwarder
+
+    def connected(self, connection: Connection) -> None:
+        forwarder = self._forwarder
+        forwarder._server = connection
+        early, forwarder._early = forwarder._early, b""
+        self.writing_resumed()
+        connection.write(early)
+        if forwarder._client is None:
+            connection.close()
+
+    def received(self, data: bytes) -> None:
+        if (client := self._forwarder._client) is not None and (data := self._forwarder._rewriter.response(data)):
+            client.write(data)
+
+    def writing_paused(self) -> None:
+        if (client := self._forwarder._client) is not None:
+            client.pause_reading()
+
+    def writing_resumed(self) -> None:
+        if (client := self._forwarder._client) is not None:
+            client.resume_reading()
+
+    def closed(self, reason: str) -> None:
+        forwarder = self._forwarder
+        if forwarder._client is None:
+            return
+        if forwarder._server is None:
+            log.warning("a server cannot be reached: %s", reason)
+            if connect := next(forwarder._connectors, None):
+                connect(self)
+                return
+        forwarder._client.close()

@@ -1,0 +1,68 @@
+"""The proxy process, which gives a server that is not Quorate's the same faults per request as a member.
+
+The supervisor runs it as ``python -m quorate.faults.proxy SERVICE PORT ADDRESS…``. It listens on loopback, and connects
+only to these addresses and to those that their servers announce. It sends no request of its own.
+"""
+
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+from quorate.common.address import join_host_port, split_host_port
+from quorate.common.time_units import SECOND
+from quorate.errors import RemoteProtocolError
+from quorate.faults.forwarder import Address, Forwarder, Rewriter
+from quorate.runtime import loop
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import PROXY
+
+log = logging.getLogger("quorate.faults.proxy")
+
+_HOST: Final = "127.0.0.1"
+_CONNECT_TIMEOUT: Final = 5 * SECOND
+_ROUTES_MAX: Final = 256
+
+
+class _Proxy:
+    """The listeners of the process: one for the given servers, and one for each server that they announce."""
+
+    def __init__(self, env: AsyncioEnvironment) -> None:
+        self._env = env
+        self._routes: dict[Address, Address] = {}
+
+    def listen(self, service: str, port: int, servers: list[Address]) -> Address:
+        """Relay the connections to ``port`` to the first of ``servers`` that accepts them."""
+        make: Callable[[], Rewriter] = Rewriter
+        if service in ("kafka", "sentinel"):
+            make = partial(import_module(f"quorate.faults.announcements.{service}").Announcements, self._route)
+        connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
+        address = self._env.listen(_HOST, port, lambda: Forwarder(connectors, make())).address
+        log.info("%s:%d leads to %s at %s", *address, service, ", ".join(join_host_port(*one) for one in servers))
+        return address
+
+    def _route(self, service: str, host: str, port: int) -> Address:
+        if (host, port) not in self._routes:
+            if len(self._routes) >= _ROUTES_MAX:
+                raise RemoteProtocolError(f"{service} has announced more than {_ROUTES_MAX} servers")
+            self._routes[host, port] = self.listen(service, 0, [(host, port)])
+        return self._routes[host, port]
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the proxy until a stop signal, and return the exit status."""
+    service, port, *addresses = arguments
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
+
+    def start(env: AsyncioEnvironment) -> loop.Stopper:
+        _Proxy(env).listen(service, int(port), [split_host_port(address) for address in addresses])
+        env.report_role(PROXY)
+        return lambda stopped: stopped()
+
+    return loop.run(start)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
