@@ -13,6 +13,7 @@ import os
 import resource
 import signal
 import socket
+import struct
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator
@@ -26,6 +27,12 @@ _PR_SET_PDEATHSIG: Final = 1
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
 _INHERITED: Final = ("Umask", "Uid", "Gid", "Groups", "SigIgn", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed")
 """The prefixes of the lines in proc_pid_status(5) that exec preserves."""
+_NETLINK_SOCK_DIAG: Final = 4
+_DIAG_BY_FAMILY: Final = 20
+_DIAG_REQUEST: Final = struct.Struct("=IHH8xBB2xi48s")
+"""nlmsghdr (length, type, flags) and inet_diag_req_v2 (family, protocol, states, inet_diag_sockid)."""
+_DIAG_RESPONSE: Final = struct.Struct("=4xH10x6xH56xII")
+"""nlmsghdr (type) and inet_diag_msg (remote port, user, inode)."""
 _NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 
 _os: Final[Any] = os
@@ -476,3 +483,58 @@ def signal_on_parent_death(number: int) -> None:
     """Request a signal when the thread that started this process ends. Do nothing without prctl(2)."""
     if (prctl := _c_function("prctl")) is not None:
         prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
+
+
+# ---- Other processes
+
+
+def socket_inode(local: tuple[str, int], remote: tuple[str, int]) -> int:
+    """Return the inode of this user's TCP socket with these addresses, or 0 if it is unknown (sock_diag(7)).
+
+    The kernel finds it by its hash. Reading the whole table in procfs takes a hundred times as long.
+    """
+    family, names = socket.AF_INET6 if ":" in local[0] else socket.AF_INET, vars(socket)
+    if "AF_NETLINK" not in names:
+        return 0
+    try:
+        hosts = [socket.inet_pton(family, address[0]) for address in (local, remote)]
+        identity = struct.pack(">HH16s16siq", local[1], remote[1], *hosts, 0, -1)
+        with socket.socket(names["AF_NETLINK"], socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+            kernel.send(_DIAG_REQUEST.pack(_DIAG_REQUEST.size, _DIAG_BY_FAMILY, 1, family, 6, -1, identity))
+            kind, remote_port, user, inode = _DIAG_RESPONSE.unpack_from(kernel.recv(4096, socket.MSG_DONTWAIT))
+    except (OSError, struct.error):
+        return 0
+    # Without such a connection, the kernel describes a listener on the port, which has no remote port.
+    return int(inode) if kind == _DIAG_BY_FAMILY and remote_port and os.geteuid() in (0, user) else 0
+
+
+def process_ids() -> list[int]:
+    """Return the ids of all processes, or none if the system has no procfs."""
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
+
+
+def has_socket(pid: int, inode: int) -> bool:
+    """Return whether a process has a descriptor for the socket with this inode."""
+    folder, link = f"/proc/{pid}/fd", f"socket:[{inode}]"
+    with contextlib.suppress(OSError):
+        for name in reversed(os.listdir(folder)):
+            with contextlib.suppress(FileNotFoundError):
+                if os.readlink(f"{folder}/{name}") == link:
+                    return True
+    return False
+
+
+def kill_if(pid: int, condition: Callable[[], bool]) -> None:
+    """Send SIGKILL if ``condition`` is true. With pidfd_open(2), a process that gets the id afterwards is safe."""
+    try:
+        descriptor = _os.pidfd_open(pid)
+    except (AttributeError, OSError):
+        descriptor = -1
+    try:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            if condition():
+                send = os.kill if descriptor < 0 else vars(signal)["pidfd_send_signal"]
+                send(pid if descriptor < 0 else descriptor, signal.SIGKILL)
+    finally:
+        if descriptor >= 0:
+            os.close(descriptor)
