@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.cluster.child import Child
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
 from quorate.errors import UsageError
+from quorate.faults import request_log
 from quorate.runtime.process.sd_notify import ELECTING
 
 if TYPE_CHECKING:
-    from quorate.cluster.faults.rule_book import RuleBook
+    from quorate.faults.rule_book import RuleBook
 
 _LINE_MAX: Final = 1 << 16
 _TIMEOUT: Final = 20 * SECOND
@@ -117,6 +118,8 @@ class ControlServer:
         """The checksum of the fault state that each member's process has confirmed, by member."""
         self._sent: dict[str, bytes] = {}
         """The fault state that was last sent to each member's process, which may be paused."""
+        self._cleared: dict[str, float] = {}
+        """The time at which the request log was last cleared, by service."""
         self._folder = folder
         self._rules: RuleBook | None = None
         path = os.path.join(folder, "control")
@@ -236,6 +239,14 @@ class ControlServer:
         if what == "remove_rules":
             removed = self._rule_book().remove(request.get("id"))
             return *self._broadcast(), removed
+        if what == "requests":
+            if not self._network:
+                raise UsageError("requests are logged only in a cluster that was started with `quorate up --faults`")
+            # The client reads the files itself, so that a long log does not block the supervisor.
+            return {"folder": self._folder, "members": list(self._children), "since": self._cleared}
+        if what == "clear_requests":
+            self._cleared[str(request.get("service") or "")[:20]] = time.time()
+            return (lambda: True), ""
         if what == "may_reset":
             if not self._network:
                 raise UsageError(
@@ -254,7 +265,7 @@ class ControlServer:
         if not self._network:
             raise UsageError("faults per request need a cluster that was started with `quorate up --faults`")
         if self._rules is None:
-            from quorate.cluster.faults.rule_book import RuleBook
+            from quorate.faults.rule_book import RuleBook
 
             self._rules = RuleBook(self._folder, (name.partition("/")[0] for name in self._children))
         return self._rules
@@ -398,6 +409,7 @@ class ControlServer:
             "advanced_ms": self._advanced.get(service, 0),
             "elapsed_ms": self._elapsed.get(service, 0),
             "rules": [] if self._rules is None else self._rules.active(service),
+            "log": request_log.path_of(self._folder, child.name),
         }
         return json.dumps(state).encode()
 

@@ -11,8 +11,10 @@ from typing import Any
 from quorate.cluster.data_dir import CONTROL
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
+from quorate.faults import request_log
+from quorate.faults.request_log import LoggedRequest
 
-_QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset")
+_QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset", "requests", "clear_requests")
 _TIMEOUT = 30 * SECOND
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 
@@ -87,6 +89,17 @@ class ControlClient:
         if "error" in response:
             raise ClusterError(response["error"])
         return response["ok"]
+
+    def requests(self, service: str | None = None, since: float = 0.0) -> list[LoggedRequest]:
+        """Return the application's requests since the last reset, oldest first. Raises ClusterError.
+
+        Args:
+            service: The service whose requests are returned. The default is all.
+            since: The earliest time, in seconds since the Unix epoch.
+        """
+        log = self.request("requests")
+        logged = request_log.read(log["folder"], log["members"], log["since"])
+        return [each for each in logged if service in (None, each.service) and each.time >= since]
 
     def remove_own_rules(self, only: int | None = None) -> list[dict[str, Any]]:
         """Remove ``own_rules``, or ``only`` one of them, and return their descriptions. Raises ClusterError."""

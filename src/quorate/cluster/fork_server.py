@@ -34,9 +34,9 @@ _PARENT_POLL_INTERVAL: Final = 200 * MILLISECOND
 _UNLOCK_TIMEOUT: Final = 10 * SECOND
 _READ_BYTES: Final = 1 << 16
 _MODULES: Final = {
-    "zookeeper": ("cluster.faults.zookeeper",),
-    "kv": ("cluster.faults.kv", "node.store.directory"),
-    "kafka": ("cluster.faults.kafka", "node.kafka.directories", "node.maintenance.format_kafka"),
+    "zookeeper": ("faults.protocols.zookeeper",),
+    "kv": ("faults.protocols.kv", "node.store.directory"),
+    "kafka": ("faults.protocols.kafka", "node.kafka.directories", "node.maintenance.format_kafka"),
 }
 """The modules that a service needs in a test cluster, besides those of its server."""
 
@@ -183,7 +183,7 @@ class _Server:
     def _preload(self, services: list[str]) -> None:
         for name in services:
             if SERVICES[name].program is None and launcher.preload(SERVICES[name].command[2]):
-                for module in ("runtime.net.faults", "cli.up_settings", *_MODULES.get(name, ())):
+                for module in ("runtime.net.faults", "faults.interceptor", "cli.up_settings", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")
                 if name == "kafka":
                     self._codecs = self._codecs or _KafkaCodecs()

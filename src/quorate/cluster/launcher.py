@@ -31,7 +31,7 @@ _SERVERS = {
     "serve": ("node.store.process",),
     "consul": (
         *(f"node.consul.{name}" for name in ("process", "server", "log_output")),
-        *("consul.config.definitions", "cluster.faults.consul", "net.http.parser", "registry.curator.bridge"),
+        *("consul.config.definitions", "faults.protocols.consul", "net.http.parser", "registry.curator.bridge"),
     ),
     "kafka": (
         "node.kafka.process",

@@ -12,8 +12,8 @@ from contextlib import closing
 from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
 from quorate.cluster.control_client import ClusterError, never_fired
-from quorate.cluster.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.errors import UsageError
+from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.testing.kafka import KafkaService
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService

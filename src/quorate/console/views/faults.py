@@ -9,7 +9,6 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
-from quorate.cluster.faults import ACTIONS, FIELDS, SERVICES
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
@@ -17,6 +16,7 @@ from quorate.console.views import Context
 from quorate.console.writer import Writer
 from quorate.console.writer_targets import TARGETS, Target
 from quorate.errors import UsageError
+from quorate.faults import ACTIONS, FIELDS, SERVICES
 from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
 

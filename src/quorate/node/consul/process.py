@@ -144,10 +144,6 @@ class AgentProcess:
         agent, domain = self.agent, config.dns.domain
         names = [config.node_name, f"*.{domain}"]
         route = apply_http_config(config.http, self._route)
-        if self._env.request_rules is not None:
-            from quorate.cluster.faults.consul import with_faults
-
-            route = with_faults(self._env.request_rules, route)
         self._http = create_http_server(self._env, route, agent, names, self._backlog)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
         catalog = RemoteCatalog(self._env, agent.forward_dns)

@@ -101,11 +101,12 @@ class KafkaProcess:
             self.node.changed = self._report_role
             if config.controller:
                 self.node.metadata.listen(export_state.Guard(config.metadata_dir))
-            if env.request_rules is not None:
-                from quorate.cluster.faults.kafka import parse
+            if env.interception is not None:
+                from quorate.faults.interceptor import Injector
+                from quorate.faults.protocols.kafka import KafkaAdapter
 
-                for listener in config.listeners:
-                    env.request_rules.parsers[listener.port] = "kafka", partial(parse, self.node.metadata.image)
+                adapter = partial(KafkaAdapter, {}, self.node.metadata.image)
+                Injector(env.interception).intercept((listener.port for listener in config.listeners), adapter)
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self._wait_for_space(full)

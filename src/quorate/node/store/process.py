@@ -172,10 +172,11 @@ class KvProcess:
         try:
             self._administer()
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
-            if env.request_rules is not None:
-                from quorate.cluster.faults import kv
+            if env.interception is not None:
+                from quorate.faults.interceptor import Injector
+                from quorate.faults.protocols.kv import KvAdapter
 
-                env.request_rules.parsers[config.address("client")[1]] = "kv", kv.parse
+                Injector(env.interception).intercept([config.address("client")[1]], KvAdapter)
             route = OriginCheck(hosts, "node.hosts in the node's file", short_names=True).protect(self._route)
             self._listeners.append(tls.clients.listen(*config.address("http"), HttpServer(env, route).accept))
         except BaseException:

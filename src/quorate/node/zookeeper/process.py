@@ -79,11 +79,12 @@ class MemberProcess:
         if not config.force_sync:
             log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
         ports = self._secure()
-        if env.request_rules is not None:
-            from quorate.cluster.faults.zookeeper import parse
+        if env.interception is not None:
+            from quorate.faults.interceptor import Injector
+            from quorate.faults.protocols.zookeeper import ZooKeeperAdapter
 
-            for client_address in filter(None, (config.client_address, config.secure_address)):
-                env.request_rules.parsers[client_address.port] = "zookeeper", parse
+            addresses = filter(None, (config.client_address, config.secure_address))
+            Injector(env.interception).intercept((address.port for address in addresses), ZooKeeperAdapter)
         self._disks = self._open_disks()
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(

@@ -13,7 +13,7 @@ import ssl
 import time
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 from quorate.common.environment import Handler, next_multiple
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -24,9 +24,6 @@ from quorate.runtime.net.stream import Stream, describe_error
 from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
-
-if TYPE_CHECKING:
-    from quorate.runtime.net.request_rules import RequestRules
 
 _log = logging.getLogger(__name__)
 
@@ -77,6 +74,17 @@ class _Timer:
         self._callback = self._handle = None
 
 
+class Interception:
+    """The hook through which ``quorate.faults`` gets its rules and the connections of clients."""
+
+    def __init__(self) -> None:
+        self.state: dict[str, Any] = {}
+        """The fault state that the supervisor has announced last."""
+        self.changed: Callable[[dict[str, Any]], None] = lambda _: None
+        self.wrappers: dict[int, Callable[[Handler], Handler]] = {}
+        """By port, a function that wraps the handler of each new connection."""
+
+
 class AsyncioEnvironment:
     """The production :class:`Environment`. There is one per process, and it must be used on ``loop``'s thread."""
 
@@ -101,8 +109,8 @@ class AsyncioEnvironment:
         """Called with the same duration once all members of the service have advanced, to expire what is due."""
         self.ending: set[object] = set()
         """One token for each expiry that completes asynchronously. The test's call returns when the set is empty."""
-        self.request_rules: RequestRules | None = None
-        """The faults per request, if the process was started with faults enabled."""
+        self.interception: Interception | None = None
+        """The hook for faults per request, if the process was started with faults enabled."""
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False

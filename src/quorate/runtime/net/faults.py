@@ -1,4 +1,4 @@
-"""Network, clock and request fault injection in a real process, for tests.
+"""Network and clock fault injection in a real process, for tests.
 
 The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
 module loaded. The variable also has the first fault state, so that a restart needs no temporary file. Each datagram on
@@ -17,8 +17,6 @@ import contextlib
 import json
 import os
 import socket
-import struct
-import sys
 import zlib
 from collections import deque
 from collections.abc import Callable
@@ -27,19 +25,14 @@ from typing import Final, cast
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.errors import RemoteProtocolError
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, Interception
 from quorate.runtime.net.listener import StreamListener
-from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, confirm, crash_if_due, refund
 from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
 
 _CLIENT: Final = 0
 """Used in place of a destination port for an incoming connection."""
 _PATH_MAX: Final = 4096
-_FRAME_MAX: Final = 16 << 20
-"""No rule applies to a larger request, which may also be something else than a frame, such as a four-letter word."""
-_OPENING_BYTES: Final = 16
 _ENDING_POLL: Final = 5 * MILLISECOND
 _ENDING_TIMEOUT: Final = 5 * SECOND
 """Expiry may need a quorum, from which the test may have cut this process off."""
@@ -61,7 +54,7 @@ class Faults:
         self.delay = 0.0
         """The delay in seconds for all incoming data, and for outgoing data to clients."""
         self.gates: dict[_Proxy, None] = {}
-        self.rules = RequestRules(self._disconnect)
+        self.interception = Interception()
         self._channel = channel
         self._unacknowledged = b""
         channel.setblocking(False)
@@ -82,7 +75,8 @@ class Faults:
         state = json.loads(message)
         self.ports, self.clients = frozenset(state["ports"]), state["clients"]
         self.delay = state["delay_ms"] / 1000
-        self.rules.update([Rule(*fields) for fields in state["rules"]])
+        self.interception.state = state
+        self.interception.changed(state)
         self._advance(state["advanced_ms"], state["elapsed_ms"])
         for gate in list(self.gates):
             gate.changed()
@@ -112,10 +106,6 @@ class Faults:
             if duration:
                 for callback in callbacks:
                     callback(duration * MILLISECOND)
-
-    def _disconnect(self, peer: tuple[str, int]) -> None:
-        for gate in [gate for gate in self.gates if gate.peer == peer]:
-            gate.close()
 
     def cut(self, port: int) -> bool:
         return self.clients if port == _CLIENT else port in self.ports
@@ -165,8 +155,6 @@ class _Proxy:
         self._connection: Stream | None = None
         self._reading = True
         """True unless the handler has paused reading."""
-        self._held = False
-        """True while a rule delays a request. Nothing is read meanwhile."""
         self._in = _Direction(self)
         self._out = _Direction(self)
 
@@ -177,7 +165,7 @@ class _Proxy:
         if self.cut:
             self._connection.pause_reading()
             return
-        if self._reading and not self._held:
+        if self._reading:
             self._connection.resume_reading()
         self._out.resume()
         self._in.resume()
@@ -265,6 +253,10 @@ class _Proxy:
         if self._connection is not None and not self.cut:
             self._connection.abort()
 
+    def failed(self, error: Exception) -> None:
+        if self._connection is not None:
+            self._connection.failed(error)
+
     def pause_reading(self) -> None:
         self._reading = False
         if self._connection is not None:
@@ -272,149 +264,11 @@ class _Proxy:
 
     def resume_reading(self) -> None:
         self._reading = True
-        if self._connection is not None and not self.cut and not self._held:
+        if self._connection is not None and not self.cut:
             self._connection.resume_reading()
 
     def queued(self) -> int:
         return self._out.size + (0 if self._connection is None else self._connection.queued())
-
-
-def _depends_on_response(rule: Rule, request: FramedRequest) -> bool:
-    """Return whether the fault happens only once the server responds. Without a response, only a crash waits."""
-    return rule.after_commit and (request.has_response or rule.action == "crash")
-
-
-class _FramedProxy(_Proxy):
-    """A client's connection whose frames start with their length. It applies the rules for requests.
-
-    Without rules, it only follows the boundaries of the frames, so that a later rule applies to this connection too.
-    """
-
-    def __init__(self, faults: Faults, handler: Handler, service: str, parse: Parser) -> None:
-        super().__init__(faults, handler, _CLIENT)
-        self._service, self._parse = service, parse
-        self._buffer = bytearray()
-        self._opening = b""
-        self._request_rest = self._response_rest = 0
-        """The bytes of the current frame that have not passed yet."""
-        self._awaited: dict[bytes, tuple[Rule, FramedRequest]] = {}
-        """The requests whose responses get a fault, by id."""
-        self._discarding = False
-        """True if the current response is not sent."""
-        self._ending = False
-        """True if the connection will be closed at an awaited response. Later requests wait for that."""
-
-    def _deliver(self, data: bytes) -> None:
-        buffer, pieces, at = self._buffer, list[bytes | bytearray](), 0
-        buffer += data
-        while not (self._held or self._ending):
-            step = min(self._request_rest, len(buffer) - at)
-            pieces.append(buffer[at : at + step])
-            at += step
-            self._request_rest -= step
-            if len(buffer) - at < 4:
-                break
-            size = 4 + int.from_bytes(buffer[at : at + 4])
-            inspected = self.faults.rules.active and size <= _FRAME_MAX
-            if inspected and len(buffer) - at < size:
-                break
-            substitute = self._inspect(bytes(buffer[at : at + size])) if inspected else None
-            self._opening = self._opening or bytes(buffer[at : at + _OPENING_BYTES])
-            if substitute is None:
-                self._request_rest = size
-            else:
-                pieces.append(substitute)
-                at += size
-        del buffer[:at]
-        if data := b"".join(pieces):
-            super()._deliver(data)
-
-    def _inspect(self, frame: bytes) -> bytes | None:
-        """Apply the rules to a request. Return what the server gets instead, or None if it is unchanged."""
-        try:
-            request = self._parse(frame[4:], self._opening)
-        except (RemoteProtocolError, struct.error):
-            return None  # The server decides about it.
-        if request is None:
-            return None
-        rule = self.faults.rules.fire(self._service, request.operation, request.names, request.can_fail)
-        if rule is None:
-            return None
-        if rule.action == "delay":
-            self._held = True
-            if self._connection is not None:
-                self._connection.pause_reading()
-            self.faults.rules.delay(rule, self._release)
-            return None
-        crash_if_due(rule, committed=False)
-        self._awaited[request.id] = rule, request
-        self._ending = not rule.error
-        if not rule.after_commit:
-            return request.no_op
-        if not _depends_on_response(rule, request):
-            confirm(rule)
-        return frame if request.has_response else frame + request.no_op
-
-    def _release(self) -> None:
-        self._held = False
-        self._resume()
-        self.changed()
-
-    def _resume(self) -> None:
-        self._in.put(0, lambda: self._deliver(b""))
-
-    def _end(self, reason: str) -> None:
-        self._buffer.clear()
-        for rule, request in self._awaited.values():
-            if _depends_on_response(rule, request):
-                refund(rule, "the connection was closed first")
-        self._awaited.clear()
-        super()._end(reason)
-
-    def _claim(self, response: bytes) -> tuple[Rule, FramedRequest] | None:
-        """Return the rule and the request if the response that starts here gets a fault."""
-        awaited = self._awaited.pop(response[4:8], None)
-        if awaited is None or not _depends_on_response(*awaited):
-            return awaited
-        rule, request = awaited
-        if request.rejected(response):
-            refund(rule, "the server rejected the request")
-        elif confirm(rule) or not request.has_response:  # The client must not get the response to the no-op.
-            return awaited
-        if not rule.error:
-            self._ending = False
-            self.faults.loop.call_soon(self._resume)
-        return None
-
-    def write(self, data: bytes) -> None:
-        pieces, at, closing = [], 0, False
-        while at < len(data):
-            if not self._response_rest:
-                self._response_rest = 4 + int.from_bytes(data[at : at + 4])
-                awaited = self._claim(bytes(data[at : at + self._response_rest])) if self._awaited else None
-                self._discarding = awaited is not None
-                if awaited is not None:
-                    rule, request = awaited
-                    crash_if_due(rule, committed=True)
-                    if error := rule.error and request.error(rule.error, bytes(data[at:])):
-                        pieces.append(error)
-                    else:
-                        closing = self._ending = True
-                        self._response_rest = sys.maxsize
-            step = min(self._response_rest, len(data) - at)
-            if not self._discarding:
-                pieces.append(data[at : at + step])
-            at += step
-            self._response_rest -= step
-        if pieces:
-            super().write(b"".join(pieces))
-        if closing:
-            self.close()
-
-    def send_file(self, file: File, offset: int, length: int) -> None:
-        self._response_rest = max(self._response_rest - length, 0)
-        if not self._discarding:
-            super().send_file(file, offset, length)
 
 
 class FaultyEnvironment(AsyncioEnvironment):
@@ -426,7 +280,7 @@ class FaultyEnvironment(AsyncioEnvironment):
         channel = socket.socket(fileno=int(descriptor))
         channel.set_inheritable(False)
         self.faults = Faults(self, channel, state.encode())
-        self.request_rules = self.faults.rules
+        self.interception = self.faults.interception
 
     def wall_ms(self) -> int:
         return super().wall_ms() + self.faults.advanced_ms
@@ -435,9 +289,8 @@ class FaultyEnvironment(AsyncioEnvironment):
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> StreamListener:
         def gated() -> Handler:
-            if framed := self.faults.rules.parsers.get(port):
-                return _FramedProxy(self.faults, accept(), *framed)
-            return _Proxy(self.faults, accept(), _CLIENT)
+            wrap = self.faults.interception.wrappers.get(port)
+            return _Proxy(self.faults, accept() if wrap is None else wrap(accept()), _CLIENT)
 
         return super().listen(host, port, accept if members else gated, backlog, members=members)
 

@@ -7,14 +7,23 @@ from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, Final
 
-from quorate.cluster.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.errors import UsageError
-from quorate.runtime.net.request_rules import Rule
+from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
+from quorate.faults.rules import Rule
 
 _BYTES_MAX: Final = 32 << 10
 """The size limit of all rules as JSON."""
 _NUMBER_MAX: Final = 3_600_000
+_PID_MAX: Final = 1 << 31
 _LISTED_MAX: Final = 20
+_ACTIONS_OF: Final = {
+    "error": ("error",),
+    "ms": ("delay", "delay_response"),
+    "after_commit": ("error", "crash", "kill_client"),
+    "ancestor": ("kill_client",),
+}
+"""The fields that only some actions have."""
+_AFTER_COMMIT: Final = ("drop_response", "delay_response")
 
 
 class RuleBook:
@@ -33,16 +42,23 @@ class RuleBook:
         """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError."""
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
         service = _choice("service", fields.get("service"), self._services)
-        protocol = import_module(f"quorate.cluster.faults.{service}")
+        protocol = import_module(f"quorate.faults.protocols.{service}")
         action = _choice("action", fields.get("action"), ACTIONS)
-        for name, actions in (("error", ["error"]), ("ms", ["delay"]), ("after_commit", ["error", "crash"])):
+        for name, actions in _ACTIONS_OF.items():
             if fields.get(name) and action not in actions:
-                raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {action}")
+                late = (name, action) == ("after_commit", "delay")
+                hint = "; for a late response, use delay_response" if late else ""
+                raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {action}{hint}")
+        operation = _choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values()))
+        if action == "expire":
+            if not protocol.EXPIRABLE:
+                raise UsageError(f"the action expire is not for {service}, whose clients have no sessions to expire")
+            _choice("operation for the action expire", operation, list(protocol.EXPIRABLE))
         rule = Rule(
             id=self._last_id + 1,
             service=service,
             action=action,
-            operation=_choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values())),
+            operation=operation,
             patterns={
                 _choice(f"selector for {service}", name, protocol.SELECTORS): str(fields[name])
                 for name in SELECTORS
@@ -51,10 +67,11 @@ class RuleBook:
             skip=_number("skip", fields.get("skip", 0), 0),
             times=_number("times", fields.get("times", 1), 0),
             error=_choice("error", fields.get("error"), list(protocol.ERRORS)) if action == "error" else "",
-            ms=_number("ms", fields.get("ms"), 1) if action == "delay" else 0,
-            after_commit=_choice("after_commit", fields.get("after_commit", False), ("false", "true")) == "true"
-            or action == "drop_response",
+            ms=_number("ms", fields.get("ms"), 1) if action in _ACTIONS_OF["ms"] else 0,
+            after_commit=_flag("after_commit", fields) or action in _AFTER_COMMIT,
             counter=os.path.join(self._folder, f"rule-{self._last_id + 1}"),
+            ancestor=_number("ancestor", fields.get("ancestor"), 1, _PID_MAX) if action == "kill_client" else 0,
+            application=_flag("application", fields),
         )
         if len(json.dumps([*self._rules.values(), rule])) > _BYTES_MAX:
             raise UsageError(f"the rules would have more than {_BYTES_MAX} bytes; remove some")
@@ -81,7 +98,7 @@ class RuleBook:
         matches = _value(rule.counter)
         words = [rule.action, rule.error, rule.operation, *(f"{name}={text}" for name, text in rule.patterns.items())]
         words += [f"{name}={value}" for name, value in (("ms", rule.ms), ("skip", rule.skip)) if value]
-        words += [f"times={rule.times}", "after_commit" * (rule.after_commit and rule.action != "drop_response")]
+        words += [f"times={rule.times}", "after_commit" * (rule.after_commit and rule.action not in _AFTER_COMMIT)]
         return {
             "id": rule.id,
             "service": rule.service,
@@ -133,8 +150,12 @@ def _choice(what: str, value: object, choices: Sequence[str]) -> str:
     raise UsageError(f"the rule's {what} is {repr(text) if text else 'missing'}, expected {expected}")
 
 
-def _number(what: str, value: object, least: int) -> int:
-    text = str(value)[:20]
-    if not (text.isascii() and text.isdigit() and least <= int(text) <= _NUMBER_MAX):
-        raise UsageError(f"the rule's {what} is {text}, expected a number from {least} to {_NUMBER_MAX}")
+def _flag(what: str, fields: Mapping[str, Any]) -> bool:
+    return _choice(what, fields.get(what, False), ("false", "true")) == "true"
+
+
+def _number(what: str, value: object, least: int, most: int = _NUMBER_MAX) -> int:
+    text = "missing" if value is None else str(value)[:20]
+    if not (text.isascii() and text.isdigit() and least <= int(text) <= most):
+        raise UsageError(f"the rule's {what} is {text}, expected a number from {least} to {most}")
     return int(text)

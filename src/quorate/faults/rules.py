@@ -14,11 +14,13 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from quorate.faults.adapter import Request
+
 log = logging.getLogger(__name__)
 
 
 class Rule(NamedTuple):
-    """A fault, and the requests that get it. ``cluster.faults.rule_book`` validates it."""
+    """A fault, and the requests that get it. ``rule_book`` validates it."""
 
     id: int
     service: str
@@ -35,6 +37,19 @@ class Rule(NamedTuple):
     """Whether the request is executed before the fault."""
     counter: str
     """The path of the file that counts the matches. It is deleted when the rule ends."""
+    ancestor: int = 0
+    """For ``kill_client``: the process whose descendants may be killed."""
+    application: bool = False
+    """Whether the requests of Quorate's own helpers are ignored."""
+
+    def selects(self, service: str, request: Request) -> bool:
+        if (self.service, self.operation) != (service, request.operation) or (self.application and request.own):
+            return False
+        patterns, names = self.patterns, {**request.names, "client": [request.client]}
+        if "topic" in patterns and "partition" in patterns:
+            pairs = request.partitions
+            names["partition"] = [partition for topic, partition in pairs if fnmatchcase(topic, patterns["topic"])]
+        return all(any(fnmatchcase(name, text) for name in names.get(key, ())) for key, text in patterns.items())
 
     @property
     def fault_counter(self) -> str:
@@ -42,39 +57,11 @@ class Rule(NamedTuple):
         return f"{self.counter}-faults"
 
 
-class FramedRequest(NamedTuple):
-    """A request of a protocol whose responses start with a four-byte length and a four-byte request id."""
-
-    operation: str
-    names: Mapping[str, Sequence[str]]
-    """The topics, paths or keys in the request, by selector."""
-    id: bytes
-    no_op: bytes
-    """A request without effect that has the same id. Its response marks the place for an error among the responses."""
-    error: Callable[[str, bytes], bytes | None]
-    """Takes an error's name and the start of the real response. Returns the error response, or None to disconnect."""
-    rejected: Callable[[bytes], bool]
-    """Takes the start of the real response. Returns whether the request is a write that the server rejected."""
-    has_response: bool = True
-    can_fail: Callable[[str], bool] | None = None
-    """Takes an error's name. Returns whether the client can be given this error. None means that it always can."""
-
-
-Parser = Callable[[bytes, bytes], FramedRequest | None]
-"""Takes a frame without its length, and the first bytes of its connection, which are empty for the first frame.
-
-It returns None if no rule can apply, and raises RemoteProtocolError or struct.error for a malformed frame.
-"""
-
-
 class RequestRules:
-    """The rules of this process. ``disconnect`` closes the connection of the client with an address."""
+    """The rules of this process."""
 
-    def __init__(self, disconnect: Callable[[tuple[str, int]], None]) -> None:
-        self.disconnect = disconnect
+    def __init__(self) -> None:
         self.active: Sequence[Rule] = ()
-        self.parsers: dict[int, tuple[str, Parser]] = {}
-        """The service and the parser of each client port that has a framed protocol."""
         self._delays: dict[Callable[[], None], tuple[Rule, asyncio.TimerHandle]] = {}
 
     def update(self, active: Sequence[Rule]) -> None:
@@ -92,27 +79,16 @@ class RequestRules:
         self._delays.pop(release)[1].cancel()
         asyncio.get_running_loop().call_soon(release)
 
-    def fire(
-        self,
-        service: str,
-        operation: str,
-        names: Mapping[str, Sequence[str]],
-        can_fail: Callable[[str], bool] | None = None,
-    ) -> Rule | None:
+    def fire(self, service: str, request: Request, can_hit: Callable[[Rule], bool]) -> Rule | None:
         """Count a request, and return the oldest rule that applies to it. Later rules do not count it.
 
         For a fault after the commit, the caller must later call ``confirm`` or ``refund``.
         """
         for rule in self.active:
-            if (rule.service, rule.operation) == (service, operation) and all(
-                any(fnmatchcase(name, pattern) for name in names.get(selector, ()))
-                for selector, pattern in rule.patterns.items()
-            ):
-                if rule.error and can_fail is not None and not can_fail(rule.error):
-                    continue
+            if rule.selects(service, request) and can_hit(rule):
                 number = _count(rule.counter) - rule.skip
                 if 0 < number <= (rule.times or number) and (rule.after_commit or confirm(rule)):
-                    log.info("injecting a fault: rule %d, %s for %s", rule.id, rule.action, operation)
+                    log.info("injecting a fault: rule %d, %s for %s", rule.id, rule.action, rule.operation)
                     return rule
         return None
 
@@ -143,7 +119,6 @@ def refund(rule: Rule, reason: str) -> None:
         os.truncate(rule.counter, min(matches, rule.skip + (rule.times or matches)) - 1)
 
 
-def crash_if_due(rule: Rule, *, committed: bool) -> None:
-    """Kill this process if the rule says so at this step."""
-    if rule.action == "crash" and rule.after_commit == committed:
-        os.kill(os.getpid(), signal.SIGKILL)
+def crash() -> None:
+    """Kill this process."""
+    os.kill(os.getpid(), signal.SIGKILL)

@@ -1,10 +1,9 @@
 """The requests of the store's own protocol, as rules see them."""
 
-from struct import unpack_from
 from typing import Final
 
+from quorate.faults.adapter import Adapter, Request
 from quorate.kv.protocol import commands, wire
-from quorate.runtime.net.request_rules import FramedRequest
 
 OPERATIONS: Final = {
     (wire.GET, 0): "get",
@@ -27,32 +26,45 @@ ERRORS: Final = {
     "BUSY": (wire.BUSY, b""),
 }
 SELECTORS: Final = ("key",)
+RETRIABLE: Final = dict.fromkeys(OPERATIONS.values(), "BUSY")
+PERMANENT: Final = dict.fromkeys(("get", "list", "write", "prepare", "grant_lease"), "REFUSED")
+EXPIRABLE: Final = ()
 
+_ERROR_NAMES: Final = {wire.COMPACTED: "COMPACTED", **{status: name for name, (status, _) in ERRORS.items()}}
 _FORWARDER: Final = bytes((0, 0, 0, 0, wire.HELLO))
 """The id and op with which a member opens a connection to the leader. The ids of clients start at 1."""
 
 
-def parse(frame: bytes, opening: bytes) -> FramedRequest | None:
-    """See ``request_rules.Parser``."""
-    id_, op = unpack_from(">IB", frame)
-    body, kind = frame[5:], 0
-    if op == wire.DECISION:
-        op, body = int.from_bytes(body[:1]), body[1:]
-    if op == wire.WRITE:
-        kind = commands.HEAD.unpack_from(body, wire.U32.size)[1]
-        body = body[wire.U32.size + commands.HEAD.size :]
-    if (op, kind) not in OPERATIONS or opening.startswith(_FORWARDER, 4):
-        return None
-    names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
-    no_op = wire.request(id_, wire.STATUS, b"")
-    return FramedRequest(
-        OPERATIONS[op, kind],
-        names,
-        frame[:4],
-        no_op,
-        error=lambda name, _: wire.reply(id_, *ERRORS[name]),
-        rejected=lambda response: op == wire.WRITE and wire.HEAD.unpack_from(response)[2] != wire.DONE,
-    )
+class KvAdapter(Adapter):
+    """One connection to the store."""
+
+    service = "kv"
+
+    def __init__(self) -> None:
+        self._own = False
+
+    def parse(self, message: bytes) -> Request | None:
+        op, body, kind = message[8], message[9:], 0
+        self.opaque = message.startswith(_FORWARDER, 4)
+        if op == wire.DECISION:
+            op, body = int.from_bytes(body[:1]), body[1:]
+        if op == wire.WRITE:
+            kind = commands.HEAD.unpack_from(body, wire.U32.size)[1]
+            body = body[wire.U32.size + commands.HEAD.size :]
+        if (op, kind) not in OPERATIONS:
+            return None
+        names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
+        return Request(OPERATIONS[op, kind], names, message[4:8], write=op == wire.WRITE, own=self._own)
+
+    def outcome(self, request: Request, response: bytes) -> str:
+        status = wire.HEAD.unpack_from(response)[2]
+        return "" if status in (wire.DONE, wire.EVENTS) else _ERROR_NAMES.get(status, str(status))
+
+    def no_op(self, request: Request) -> bytes:
+        return wire.request(int.from_bytes(request.id), wire.STATUS, b"")
+
+    def error(self, request: Request, name: str, response: bytes) -> bytes:
+        return wire.reply(int.from_bytes(request.id), *ERRORS[name])
 
 
 def _keys(op: int, kind: int, body: bytes) -> list[bytes]:

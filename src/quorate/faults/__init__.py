@@ -1,0 +1,19 @@
+"""Faults per request, and the log of requests (docs/testing.md).
+
+``rule_book`` keeps the rules in the supervisor. An ``interceptor`` applies them to one connection, and writes the
+``request_log``. It sees the bytes through an ``adapter``, of which ``protocols`` has one for each service.
+A member imports these modules only in a cluster that was started with ``--faults``.
+"""
+
+from typing import Final
+
+SERVICES: Final = ("kafka", "zookeeper", "consul", "kv")
+"""The services that rules can name."""
+ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "delay_response", "crash", "kill_client", "expire")
+SELECTORS: Final = ("topic", "partition", "group", "path", "key", "query", "client")
+FIELDS: Final = (
+    *("service", "action", "operation", *SELECTORS),
+    *("skip", "times", "error", "ms", "after_commit", "ancestor", "application"),
+)
+HELPER: Final = "quorate-helper"
+"""The client name of Quorate's own helpers and probes, whose requests are not the application's."""

@@ -1,0 +1,160 @@
+"""Kafka's requests, as rules see them."""
+
+import re
+from typing import Any, Final
+
+from quorate.faults.adapter import Adapter, Request
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.network.error_response import error_response
+from quorate.kafka.protocol import (
+    Api,
+    ErrorCode,
+    Message,
+    decode_request,
+    decode_response,
+    encode_response,
+    read_header,
+)
+from quorate.kafka.protocol.messages import encode_request
+
+OPERATIONS: Final = {api: api.name.title().replace("_", "") for api in Api}
+ERRORS: Final = [code.name for code in ErrorCode if code]
+SELECTORS: Final = ("topic", "partition", "group", "client")
+RETRIABLE: Final = {
+    **dict.fromkeys(("Produce", "Fetch", "ListOffsets", "DeleteRecords"), "NOT_LEADER_OR_FOLLOWER"),
+    **dict.fromkeys(("OffsetCommit", "OffsetFetch", "TxnOffsetCommit", "JoinGroup"), "COORDINATOR_LOAD_IN_PROGRESS"),
+    **dict.fromkeys(("SyncGroup", "Heartbeat", "ConsumerGroupHeartbeat"), "NOT_COORDINATOR"),
+    **dict.fromkeys(("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"), "CONCURRENT_TRANSACTIONS"),
+    **dict.fromkeys(("InitProducerId", "FindCoordinator"), "COORDINATOR_NOT_AVAILABLE"),
+}
+PERMANENT: Final = {
+    # After an authorization error, librdkafka's next call raises, which would hide an ignored delivery report.
+    "Produce": "MESSAGE_TOO_LARGE",
+    **dict.fromkeys(("OffsetCommit", "TxnOffsetCommit"), "OFFSET_METADATA_TOO_LARGE"),
+    **dict.fromkeys(("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"), "PRODUCER_FENCED"),
+    **dict.fromkeys(("Fetch", "ListOffsets", "CreateTopics", "DeleteTopics"), "TOPIC_AUTHORIZATION_FAILED"),
+    **dict.fromkeys(("OffsetFetch", "JoinGroup", "ConsumerGroupHeartbeat"), "GROUP_AUTHORIZATION_FAILED"),
+}
+EXPIRABLE: Final = ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat")
+
+_BROKER: Final = re.compile(r"broker-\d+-")
+"""The start of the client ids with which brokers connect to each other."""
+_WRITES: Final = re.compile(r"Produce|InitProducerId|EndTxn|.*Commit|.*Delete.*|(Add|Create|(Incremental)?Alter).*")
+_SELECTOR_OF: Final = {
+    **dict.fromkeys(("topic", "topics", "topic_name", "topic_names", "subscribed_topic_names"), "topic"),
+    **dict.fromkeys(("group_id", "groups", "group_ids", "groups_names", "key", "coordinator_keys"), "group"),
+}
+_PARTITIONS: Final = ("partition", "partitions", "partition_index", "partition_indexes", "index")
+_WRITE_APIS: Final = frozenset(api for api, name in OPERATIONS.items() if _WRITES.fullmatch(name))
+_ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
+
+
+class KafkaAdapter(Adapter):
+    """One connection to a broker. ``Request.detail`` is the header, the decoded body, the frame and the body's offset.
+
+    Args:
+        topics: The names of topic ids. The adapters of a process share it, and fill it from Metadata responses.
+        image: The broker's metadata, if it runs in this process. A client may have its ids from another broker.
+    """
+
+    service = "kafka"
+
+    def __init__(self, topics: dict[object, str], image: MetadataImage | None = None) -> None:
+        self._topics, self._image = topics, image
+
+    def parse(self, message: bytes) -> Request | None:
+        frame = message[4:]
+        header, body = read_header(frame)
+        client = header.client_id or ""
+        if _BROKER.match(client):
+            self.opaque = True
+            return None
+        fields = decode_request(header, frame, body)
+        names: dict[str, dict[str, None]] = {}
+        partitions: list[tuple[str, str]] = []
+        self._collect(fields, "", "", names, partitions)
+        names["partition"] = {partition: None for _, partition in partitions}
+        return Request(
+            OPERATIONS[header.api],
+            {selector: list(found) for selector, found in names.items()},
+            message[8:12],
+            write=header.api in _WRITE_APIS,
+            client=client,
+            has_response=fields.get("acks") != 0,
+            partitions=partitions,
+            detail=(header, fields, frame, body),
+        )
+
+    def _collect(
+        self, fields: Message, parent: str, topic: str, names: dict[str, dict[str, None]], pairs: list[tuple[str, str]]
+    ) -> None:
+        """Add the names and partitions in the structure that is the field ``parent``, and belongs to ``topic``."""
+        for field, value in fields.items():
+            for item in value if isinstance(value, list) else (value,):
+                if isinstance(item, dict):
+                    if field != "forgotten_topics_data":
+                        self._collect(item, field, topic, names, pairs)
+                elif field in _PARTITIONS:
+                    pairs.append((topic, str(item)))
+                elif field == "topic_id" or (field == "name" and "topic" in parent) or field in _SELECTOR_OF:
+                    name, selector = (
+                        self._topic(item) if field == "topic_id" else item,
+                        _SELECTOR_OF.get(field, "topic"),
+                    )
+                    if name and isinstance(name, str):
+                        names.setdefault(selector, {})[name] = None
+                        topic = name if selector == "topic" else topic
+
+    def _topic(self, topic_id: Any) -> str:
+        if self._image is not None and topic_id in self._image.topic_ids:
+            return self._image.topic_ids[topic_id].name
+        return self._topics.get(topic_id, "")
+
+    def outcome(self, request: Request, response: bytes) -> str:
+        header = request.detail[0]
+        fields = decode_response(header.api, header.version, response[4:])[1]
+        if header.api is Api.METADATA and header.version >= 10 and self._image is None:
+            self._topics.update((row["topic_id"], row["name"]) for row in fields["topics"] if not row["error_code"])
+        code = _first_error(fields)
+        return _ERROR_NAMES.get(code, str(code)) if code else ""
+
+    def no_op(self, request: Request) -> bytes:
+        header = request.detail[0]
+        return encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
+
+    def error(self, request: Request, name: str, response: bytes) -> bytes | None:
+        header, fields, frame, body = request.detail
+        if header.api is Api.FETCH and "FETCH_SESSION" not in name:
+            failed = _fetch_error(fields, ErrorCode[name]) if fields["topics"] else None
+        else:
+            failed = error_response(header, frame, body, ErrorCode[name])
+        return None if failed is None else encode_response(header, failed)
+
+    def can_fail(self, request: Request, name: str) -> bool:
+        # A broker reports an error for acks=0 by closing the connection.
+        return not request.has_response or self.error(request, name, b"") is not None
+
+
+def _first_error(fields: Message) -> int:
+    for field, value in fields.items():
+        if isinstance(value, list):
+            for item in value:
+                if isinstance(item, dict) and (code := _first_error(item)):
+                    return code
+        elif value and field.endswith("error_code"):
+            return int(value)
+    return 0
+
+
+def _fetch_error(request: Message, code: ErrorCode) -> Message:
+    """Return the error for each partition. Consumers take an error at the top level for one of the fetch session."""
+    failed = {"error_code": code, "high_watermark": -1, "records": b""}
+    responses = [
+        {
+            "topic": topic["topic"],
+            "topic_id": topic["topic_id"],
+            "partitions": [{"partition_index": row["partition"], **failed} for row in topic["partitions"]],
+        }
+        for topic in request["topics"]
+    ]
+    return {"session_id": request["session_id"], "responses": responses}

@@ -1,0 +1,96 @@
+"""ZooKeeper's requests, as rules see them."""
+
+from struct import Struct, pack, unpack_from
+from typing import Final
+
+from quorate.faults import HELPER
+from quorate.faults.adapter import Adapter, Request
+from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
+
+_WITH_PATH: Final[dict[int, str]] = {
+    **dict.fromkeys((Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL), "create"),
+    **dict.fromkeys((Op.GET_CHILDREN, Op.GET_CHILDREN2), "getChildren"),
+    Op.DELETE: "delete",
+    Op.EXISTS: "exists",
+    Op.GET_DATA: "getData",
+    Op.SET_DATA: "setData",
+    Op.GET_ACL: "getACL",
+    Op.SET_ACL: "setACL",
+    Op.SYNC: "sync",
+    Op.ADD_WATCH: "addWatch",
+    Op.CHECK_WATCHES: "checkWatches",
+    Op.REMOVE_WATCHES: "removeWatches",
+    Op.GET_EPHEMERALS: "getEphemerals",
+    Op.GET_ALL_CHILDREN_NUMBER: "getAllChildrenNumber",
+}
+OPERATIONS: Final[dict[int, str]] = {
+    **_WITH_PATH,
+    Op.MULTI: "multi",
+    Op.MULTI_READ: "multiRead",
+    Op.PING: "ping",
+    Op.CLOSE_SESSION: "closeSession",
+}
+ERRORS: Final = [code.name for code in Code if code]
+SELECTORS: Final = ("path",)
+
+_WRITES: Final = ("create", "delete", "setData", "setACL", "multi")
+RETRIABLE: Final = dict.fromkeys((*_WITH_PATH.values(), "multi", "multiRead"), Code.OPERATION_TIMEOUT.name)
+PERMANENT: Final = dict.fromkeys((*_WRITES, "getData", "getChildren", "getACL"), Code.NO_AUTH.name)
+EXPIRABLE: Final = tuple(name for name in dict.fromkeys(OPERATIONS.values()) if name != "closeSession")
+
+_ERROR_NAMES: Final = {code.value: code.name for code in Code if code}
+_PART: Final = Struct(">i?ii")
+"""The result of one operation of a multi that failed: its header, and its error."""
+
+
+class ZooKeeperAdapter(Adapter):
+    """One connection to ZooKeeper. The first message in each direction is the handshake."""
+
+    service = "zookeeper"
+
+    def __init__(self) -> None:
+        self.handshake = b""
+        """The server's response to the handshake, with the session's id and password."""
+        self._greeted = self._own = False
+
+    def parse(self, message: bytes) -> Request | None:
+        if not self._greeted:
+            # The protocol has no client names, so helpers put theirs in the unused password of a new session.
+            self._greeted, self._own = True, message.startswith(HELPER.encode(), 32)
+            return None
+        xid, op = unpack_from(">4si", message, 4)
+        if op not in OPERATIONS:
+            return None
+        try:
+            paths = _paths(op, message[12:])
+        except RequestError:
+            return None
+        return Request(OPERATIONS[op], {"path": paths}, xid, write=OPERATIONS[op] in _WRITES, own=self._own)
+
+    def response_id(self, message: bytes) -> bytes | None:
+        if not self.handshake:
+            self.handshake = message
+            return None
+        return message[4:8]
+
+    def outcome(self, request: Request, response: bytes) -> str:
+        code, at = unpack_from(">i", response, 16)[0], 20
+        # The header of a multi that failed has no error. The operations before the one that failed have none either.
+        while not code and request.operation == "multi" and response.startswith(pack(">i?", -1, False), at):
+            code, at = _PART.unpack_from(response, at)[3], at + _PART.size
+        return _ERROR_NAMES.get(code, str(code)) if code else ""
+
+    def no_op(self, request: Request) -> bytes:
+        return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)
+
+    def error(self, request: Request, name: str, response: bytes) -> bytes:
+        return pack(">i4s8si", 16, request.id, response[8:16], Code[name])
+
+
+def _paths(op: int, body: bytes) -> list[str]:
+    if op == Op.MULTI:
+        return [part.path for part in read_multi(body)]
+    if op == Op.MULTI_READ:
+        return [path for _, path in read_multi_read(body)]
+    return [read_path(body, 0)[0]] if op in _WITH_PATH else []

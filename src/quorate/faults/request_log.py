@@ -1,0 +1,124 @@
+"""The requests that the application has sent to a test cluster.
+
+Each member appends to its own file in the supervisor's private directory: one line of JSON when a request arrives, and
+one before its response leaves. So a client never has a response that the log lacks, even if the member crashes.
+"""
+
+import json
+import os
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+NO_RESPONSE: Final = "no response"
+
+_PREFIX: Final = "requests-"
+_OLDER: Final = ".older"
+_FILE_BYTES: Final = 2 << 20
+"""A file of this size replaces the member's older file. It holds about 12,000 requests."""
+_NAMES_MAX: Final = 100
+_NAME_LENGTH_MAX: Final = 1000
+_NAMES_SHOWN: Final = 3
+_encode: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+
+
+class LoggedRequest(NamedTuple):
+    """A request of the application. ``str`` gives one readable line."""
+
+    time: float
+    """The time of its arrival, in seconds since the Unix epoch."""
+    service: str
+    member: str
+    pid: int
+    """The process that sent it, or 0 if that is unknown."""
+    client: str
+    """The name that the client has given itself, if any."""
+    operation: str
+    names: Mapping[str, Sequence[str]]
+    """Its topics, paths or keys, by selector. At most 100 of each are kept, with at most 1,000 characters."""
+    write: bool
+    outcome: str
+    """What the client got: "" for success, the name of an error, or "no response"."""
+    fault: str
+    """The action of the rule that hit it, or ""."""
+
+    def __str__(self) -> str:
+        words = [self.service, self.operation]
+        for selector, names in self.names.items():
+            more = f",+{len(names) - _NAMES_SHOWN}" if len(names) > _NAMES_SHOWN else ""
+            words.append(f"{selector}={','.join(names[:_NAMES_SHOWN])}{more}")
+        words += [f"client={self.client}"] if self.client else []
+        words += ["->", self.outcome or "ok", *([f"[fault: {self.fault}]"] if self.fault else [])]
+        return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in " ".join(words))
+
+
+def path_of(folder: str, member: str) -> str:
+    """Return the path of the file to which a member, such as ``kafka/1``, appends."""
+    return os.path.join(folder, _PREFIX + member.replace("/", "@"))
+
+
+class LogWriter:
+    """Appends to one member's file. If the file cannot be written, the requests are served without a log."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._descriptor = -1
+        self._lines: list[str] = []
+        self._last_number = time.time_ns() // 1000
+        """The numbers start at the time, so that they differ from those of the member's earlier processes."""
+
+    def arrived(
+        self, service: str, pid: int, client: str, operation: str, names: Mapping[str, Sequence[str]], write: bool
+    ) -> int:
+        """Note a request, and return its number."""
+        self._last_number += 1
+        kept = {key: [name[:_NAME_LENGTH_MAX] for name in some[:_NAMES_MAX]] for key, some in names.items() if some}
+        row = self._last_number, time.time(), service, pid, client[:_NAME_LENGTH_MAX], operation, kept, write
+        self._lines.append(f"{_encode(row)}\n")
+        return self._last_number
+
+    def update(self, number: int, outcome: str, fault: str) -> None:
+        """Note what has become of the request with this number. 0 stands for one that is not logged."""
+        if number:
+            self._lines.append(f'[{number},{_encode(outcome)},"{fault}"]\n')
+
+    def flush(self) -> None:
+        if not self._lines:
+            return
+        data, self._lines = "".join(self._lines).encode(), []
+        with suppress(OSError):
+            if self._descriptor < 0:
+                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+            os.write(self._descriptor, data)
+            if os.lseek(self._descriptor, 0, os.SEEK_CUR) >= _FILE_BYTES:
+                os.close(self._descriptor)
+                self._descriptor = -1
+                os.replace(self._path, self._path + _OLDER)
+
+
+def _rows(path: str) -> list[list[Any]]:
+    """Return the rows in a member's files. If the newer replaces the older meanwhile, rows appear twice."""
+    rows: list[list[Any]] = []
+    for each in (path, path + _OLDER):
+        found = []
+        with suppress(FileNotFoundError), open(each, encoding="ascii") as file:
+            for line in file:
+                with suppress(ValueError):  # The line is still being written, or the disk was full.
+                    found.append(json.loads(line))
+        rows[:0] = found
+    return rows
+
+
+def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> list[LoggedRequest]:
+    """Return the members' requests in order. ``since`` has the earliest time by service, and for all under ""."""
+    requests: dict[tuple[str, int], LoggedRequest] = {}
+    for member in members:
+        for number, *row in _rows(path_of(folder, member)):
+            key = member, number
+            if len(row) > 2:
+                if row[0] >= max(since.get("", 0), since.get(row[1], 0)):
+                    requests[key] = LoggedRequest._make((*row[:2], member, *row[2:], NO_RESPONSE, ""))
+            elif key in requests:
+                requests[key] = requests[key]._replace(outcome=row[0], fault=row[1])
+    return sorted(requests.values(), key=lambda request: request.time)
