@@ -37,8 +37,12 @@ class _RespService(Service):
 
     def _command(self, address: str, *words: str, timeout: float = TIMEOUT / SECOND) -> Any:
         """Return the reply to a command. Raises InspectionError."""
+        return self._pipeline(address, words, timeout=timeout)[0]
+
+    def _pipeline(self, address: str, *commands: tuple[str, ...], timeout: float = TIMEOUT / SECOND) -> list[Any]:
+        """Return the replies to commands that share a connection. Raises InspectionError."""
         client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=self.password or "")
-        return self._client.run(client.execute(address, words))[0]
+        return self._client.run(client.execute(address, *commands))
 
 
 class RedisService(_RespService):
