@@ -138,6 +138,11 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "run --topic orders:3 -- go test ./...",
             "run --services zookeeper --nodes 1 -- npm test",
         ),
+        "explore": (
+            "search a test for consistency bugs, with one fault in each run",
+            "explore --services kafka -- python -m pytest tests/test_payments.py",
+            "explore --services zookeeper --budget 5m --junit-xml faults.xml -- npm test",
+        ),
         "fault": (
             "inject faults into the members of `quorate up`, for tests",
             "fault kill zookeeper/leader",

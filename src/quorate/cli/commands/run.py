@@ -30,9 +30,9 @@ from quorate.runtime.process import pdeathsig, syscalls
 from quorate.testing.kafka import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess
 
-_NO_CLUSTER: Final = 125
+NO_CLUSTER: Final = 125
 _NOT_EXECUTABLE: Final = 126
-_NOT_FOUND: Final = 127
+NOT_FOUND: Final = 127
 _SIGNALLED: Final = 128
 _KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 _FORWARDED: Final = (*_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
@@ -85,22 +85,16 @@ def _topics(text: str) -> list[_Topic]:
 
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once the cluster has stopped. Raises UsageError or ClusterError."""
-    words = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
-    if not words:
-        raise UsageError("a command to run is missing (see quorate run --help)")
-    names = _services(arguments)
-    if shutil.which(words[0]) is None and not (os.sep in words[0] and os.path.exists(words[0])):
-        _report(f"{words[0]}: there is no such command")
-        return _NOT_FOUND
+    names = services(arguments)
+    if not (words := command(arguments, "run")):
+        return NOT_FOUND
 
     # A signal that was ignored at start-up (nohup) stays ignored, also in the command.
     signals = [signal.SIGCHLD, *(number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN)]
     signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
-    options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
-    # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
-    with closing(SupervisorProcess(names, options, arguments.data_dir, own_group=True)) as supervisor:
-        started = _in_background(lambda: _prepare(supervisor, arguments.topic))
+    with closing(start(arguments, names, arguments.data_dir)) as supervisor:
+        started = _in_background(lambda: prepare(supervisor, arguments.topic, report))
         while (number := signal.sigwait(signals)) == signal.SIGCHLD and not started.done():
             pass
         if number != signal.SIGCHLD:
@@ -108,12 +102,30 @@ def run(arguments: argparse.Namespace) -> int:
         try:
             environment = started.result()
         except (QuorateError, OSError) as error:
-            _report(str(error))
-            return _NO_CLUSTER
+            report(str(error))
+            return NO_CLUSTER
         status = _execute(words, environment, signals, mask)
         if status == 0:
             _check_rules(supervisor.data_dir)
         return status
+
+
+def command(arguments: argparse.Namespace, name: str) -> list[str]:
+    """Return the command's words, or none after reporting that its program is missing. Raises UsageError."""
+    words: list[str] = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
+    if not words:
+        raise UsageError(f"a command to run is missing (see quorate {name} --help)")
+    if shutil.which(words[0]) is None and not (os.sep in words[0] and os.path.exists(words[0])):
+        report(f"{words[0]}: there is no such command")
+        return []
+    return words
+
+
+def start(arguments: argparse.Namespace, names: Collection[str], data_dir: str | None) -> SupervisorProcess:
+    """Start the cluster that the options describe."""
+    options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
+    # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
+    return SupervisorProcess(names, options, data_dir, own_group=True)
 
 
 def _check_rules(data_dir: str) -> None:
@@ -124,7 +136,7 @@ def _check_rules(data_dir: str) -> None:
             raise ClusterError(failure)
 
 
-def _services(arguments: argparse.Namespace) -> Collection[str]:
+def services(arguments: argparse.Namespace) -> Collection[str]:
     """Check the options, hide the secrets among them, and return the services to start. Raises UsageError."""
     names = up_options.services(arguments)
     up_options.settings(arguments, names)
@@ -153,17 +165,17 @@ def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]
     return future
 
 
-def _prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic]) -> dict[str, str]:
+def prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic], warn: Callable[[str], None]) -> dict[str, str]:
     """Wait for the cluster, create the topics, and return the command's environment."""
     environment = {name: value for name, value in os.environ.items() if not _OTHER_SERVERS.fullmatch(name)}
     with closing(supervisor.connect()) as parts:
         for warning in supervisor.warnings:
-            _report(warning)
+            warn(warning)
         for topic in topics:
             try:
                 parts.get(KafkaService).create_topic(*topic)
             except AlreadyExistsError:
-                _report(f"warning: {supervisor.data_dir} already has the topic {topic.name}, which is not changed")
+                warn(f"warning: {supervisor.data_dir} already has the topic {topic.name}, which is not changed")
         for service in parts.all():
             environment |= service.env()
     return environment | {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
@@ -181,7 +193,7 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
         # The command inherits all of the caller's descriptors, such as those of make's job server.
         child = subprocess.Popen(words, env=environment, close_fds=False, preexec_fn=before_exec)
     except OSError as error:
-        _report(f"{words[0]} cannot be executed: {(error.strerror or str(error)).lower()}")
+        report(f"{words[0]} cannot be executed: {(error.strerror or str(error)).lower()}")
         return _NOT_EXECUTABLE
     while (status := child.poll()) is None:
         number, from_process = syscalls.wait_for_signal(signals)
@@ -199,6 +211,7 @@ def _shares_the_terminal(pid: int) -> bool:
         return False
 
 
-def _report(message: str) -> None:
+def report(message: str) -> None:
+    """Print a line to standard error, if that is open."""
     with suppress(OSError):
         sys.stderr.write(f"quorate: {printable(message)}\n")

@@ -24,6 +24,7 @@ SOCKET_PATH_MAX: Final = 103
 _OPEN_MAX: Final = 10_240
 """The limit on open files that macOS always grants (setrlimit(2))."""
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
 _INHERITED: Final = ("Umask", "Uid", "Gid", "Groups", "SigIgn", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed")
 """The prefixes of the lines in proc_pid_status(5) that exec preserves."""
@@ -472,6 +473,19 @@ def wait_for_signal(numbers: Collection[int]) -> tuple[int, bool]:
         return signal.sigwait(numbers), False
     found = wait(numbers)
     return found.si_signo, found.si_code <= 0
+
+
+def adopt_orphans() -> None:
+    """Become the parent of each descendant whose own parent ends. Do nothing if ``children`` could not list them."""
+    if _PROCFS and (prctl := _c_function("prctl")) is not None:
+        prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def children() -> list[int]:
+    """Return the PIDs of this process's children, or none without procfs(5)."""
+    pids = [name for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
+    parent = [str(os.getpid())]
+    return [int(pid) for pid in pids if read_procfs(f"{pid}/stat").rpartition(")")[2].split()[1:2] == parent]
 
 
 def has_parent_death_signal() -> bool:

@@ -1,0 +1,66 @@
+"""Any command as the subject of a search."""
+
+import os
+import re
+import shlex
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, closing
+from dataclasses import dataclass
+
+from quorate.explore import failures, pytest_verdict, state
+from quorate.explore.process import KeptProcess
+from quorate.explore.subject import Outcome, RuleFields, Run
+from quorate.testing.parts import ServiceSet
+
+
+@dataclass(frozen=True)
+class Command:
+    """A command that gets a new cluster for each run."""
+
+    words: Sequence[str]
+    cluster: Callable[[], AbstractContextManager[tuple[str, Mapping[str, str]]]]
+    """Starts a cluster, and provides its data directory and the command's environment."""
+    stopped: Callable[[], bool]
+    assertion_pattern: re.Pattern[str] | None = None
+    assertion_status: int | None = None
+    """The user's signs of a failed assertion. With either, no other sign counts."""
+
+    @property
+    def name(self) -> str:
+        return shlex.join(self.words)
+
+    def run(self, rule: RuleFields | None, limit: float) -> Run:
+        with self.cluster() as (data_dir, environment), closing(ServiceSet(data_dir)) as parts:
+            os.mkdir(folder := os.path.join(data_dir, "verdict"))
+            with closing(KeptProcess(self.words, {**environment, **pytest_verdict.environment(folder)})) as process:
+                if rule and rule["action"] == "kill_client":
+                    rule = {**rule, "ancestor": process.pid}
+                added = parts.control.request("add_rule", **rule) if rule else None
+                started = time.monotonic()
+                status = process.run(limit, self.stopped)
+                duration = time.monotonic() - started
+                requests, output = parts.control.requests(), process.output()
+            fired = added is not None and any(
+                row["fired"] for row in parts.control.request("rules") if row["id"] == added["id"]
+            )
+            if status == 0:
+                parts.control.request("remove_rules", id=None)
+                return Run(Outcome.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
+            if status is None:
+                outcome, failure = Outcome.STALLED, f"It was still running after {limit:.0f} s."
+            else:
+                outcome, failure = self._verdict(status, output, folder)
+            return Run(outcome, failure, requests, fired, duration, None, process.pid)
+
+    def _verdict(self, status: int, output: str, folder: str) -> tuple[Outcome, str]:
+        if status < 0:  # The last traceback is not that of the command.
+            outcome, failure = Outcome.UNCLASSIFIED, ""
+        else:
+            outcome, failure = pytest_verdict.read(folder) or failures.classify(output)
+        failure = failure or (f"Signal {-status} ended it." if status < 0 else f"It exited with {status}.")
+        if self.assertion_pattern and (match := self.assertion_pattern.search(output)):
+            return Outcome.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
+        if self.assertion_pattern or self.assertion_status is not None:
+            return Outcome.ASSERTION_FAILED if status == self.assertion_status else Outcome.ERROR, failure
+        return outcome, failure

@@ -1,0 +1,71 @@
+"""A program that runs a command, and then ends all processes that the command has left, also in other sessions.
+
+Its arguments are the command. Its standard input is a socket, to which it writes the command's PID. The command starts
+when a byte arrives, so that a rule can name the PID first. At the end, the keeper writes the exit status. If the socket
+is closed before that, for example because the search was killed, the keeper ends the command.
+"""
+
+import os
+import select
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+
+from quorate.runtime.process import syscalls
+
+_GRACE = 1.0
+"""The seconds between SIGINT and SIGKILL, in which a test can remove its files."""
+
+
+def _become(words: list[str]) -> None:
+    os.setpgid(0, 0)
+    os.write(0, b"%d\n" % os.getpid())
+    if os.read(0, 1):
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
+            signal.signal(number, signal.SIG_DFL)
+        try:
+            os.execvp(words[0], words)
+        except OSError as error:
+            os.write(2, f"{words[0]} cannot be executed: {error.strerror}\n".encode(errors="replace"))
+    os._exit(126)
+
+
+def _signal(pid: int, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
+
+
+def main(words: list[str]) -> None:
+    syscalls.adopt_orphans()
+    gate, opener = os.pipe()
+    if not (command := os.fork()):
+        _become(words)
+    os.close(opener)
+    os.read(gate, 1)  # The pipe closes when the command starts. Until then, the socket's byte is for the child.
+
+    def end_on_close() -> None:
+        select.select([0], [], [])
+        _signal(-command, signal.SIGINT)
+        time.sleep(_GRACE)
+        _signal(-command, signal.SIGKILL)
+        _signal(command, signal.SIGKILL)
+
+    threading.Thread(target=end_on_close, daemon=True).start()
+    while (ended := os.wait())[0] != command:
+        pass
+    _signal(-command, signal.SIGKILL)
+    # The children of each killed process become this one's.
+    with suppress(ChildProcessError, PermissionError):
+        while True:
+            for pid in syscalls.children():
+                os.kill(pid, signal.SIGKILL)
+            os.wait()
+    with suppress(OSError):
+        os.write(0, b"%d\n" % os.waitstatus_to_exitcode(ended[1]))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,76 @@
+"""A test's process, which leaves no descendant behind."""
+
+import os
+import select
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorate.errors import QuorateError
+
+_OUTPUT_MAX: Final = 1 << 20
+_POLL: Final = 0.1
+
+
+class KeptProcess:
+    """A command under ``explore.keeper``. It has its ``pid`` at once, but only ``run`` starts it. Close it after use.
+
+    Any thread may create one. Raises QuorateError if the keeper does not start.
+    """
+
+    def __init__(self, words: Sequence[str], environment: Mapping[str, str], cwd: str | None = None) -> None:
+        self._output = tempfile.TemporaryFile()  # noqa: SIM115
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            for end in (self._socket, theirs):
+                end.setblocking(True)
+            self._keeper = subprocess.Popen(
+                [sys.executable, "-P", "-m", "quorate.explore.keeper", *words],
+                stdin=theirs,
+                stdout=self._output,
+                stderr=subprocess.STDOUT,
+                env=environment,
+                cwd=cwd,
+                # It must survive Ctrl-C, and a SIGKILL of this group.
+                start_new_session=True,
+            )
+        self.pid = self._number()
+
+    def _number(self) -> int:
+        if not (line := self._socket.recv(32)):
+            output = self.output()
+            self.close()
+            raise QuorateError(f"the process that watches the command has died: {output[-300:]}")
+        return int(line)
+
+    def run(self, limit: float, stopped: Callable[[], bool] = lambda: False) -> int | None:
+        """Start the command, and return its exit status, which is negative for a signal.
+
+        Return None if it still runs after ``limit`` seconds, or when ``stopped`` returns True.
+        """
+        deadline = time.monotonic() + limit
+        self._socket.send(b"\0")
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        while not poll.poll(_POLL * 1000):
+            if stopped() or time.monotonic() > deadline:
+                return None
+        return self._number()
+
+    def output(self) -> str:
+        """Return the end of the command's standard output and error."""
+        start = max(0, os.fstat(self._output.fileno()).st_size - _OUTPUT_MAX)
+        return os.pread(self._output.fileno(), _OUTPUT_MAX, start).decode("utf-8", "replace")
+
+    def close(self) -> None:
+        """End the command and its descendants, and wait for that."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        self._socket.close()
+        self._keeper.wait()
+        self._output.close()
