@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from quorate.errors import RemoteProtocolError
+from quorate.faults import HELPER
 from quorate.inspection.errors import AccessDeniedError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.client.errors import RequestRejectedError
@@ -39,7 +40,7 @@ class ConsulInspector:
     def __init__(
         self, addresses: str, *, timeout: float = 5.0, tls: ssl.SSLContext | None = None, token: str = ""
     ) -> None:
-        self._transport = Transport(parse_addresses(addresses), tls, token)
+        self._transport = Transport(parse_addresses(addresses), tls, token, HELPER)
         self._timeout = timeout
 
     async def services(self) -> Sequence[str]:

@@ -4,6 +4,7 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from quorate.faults import HELPER
 from quorate.kv.client.aio import Client
 from quorate.kv.client.errors import CompactedError
 from quorate.kv.client.records import Item, key_bytes, prefix_end
@@ -25,7 +26,7 @@ class KvInspector:
     """A client of the store's native port. Each call raises ``KvError`` if it fails or takes ``timeout`` seconds."""
 
     def __init__(self, addresses: str, *, timeout: float = 5.0, tls: ssl.SSLContext | None = None) -> None:
-        self.client = Client(addresses, timeout=timeout, tls=tls)
+        self.client = Client(addresses, timeout=timeout, tls=tls, name=HELPER)
 
     async def close(self) -> None:
         await self.client.close()

@@ -26,6 +26,7 @@ from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerE
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Event, KeeperState, Op
+from quorate.zookeeper.protocol.handshake import HELPER_PASSWORD
 from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
 __all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient", "four_letter_word"]
@@ -113,7 +114,14 @@ class ZooKeeperClient:
         self._timeout = timeout
         self._watchers: list[asyncio.Queue[WatchedEvent]] = []
         timeout_ms = max(int(timeout * 1000), 1)
-        self._client = AsyncClient(servers, self._on_event, tls=tls, credentials=credentials, timeout_ms=timeout_ms)
+        self._client = AsyncClient(
+            servers,
+            self._on_event,
+            tls=tls,
+            credentials=credentials,
+            timeout_ms=timeout_ms,
+            resume=(0, HELPER_PASSWORD),
+        )
 
     async def __aenter__(self) -> Self:
         return self

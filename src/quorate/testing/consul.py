@@ -13,6 +13,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.consul import STATUS_PATH
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
+from quorate.faults import HELPER
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, wait_for
 
@@ -114,7 +115,7 @@ class RegistryService(HostsService):
             if context
             else HTTPConnection(self._host, port, timeout=TIMEOUT / SECOND)
         )
-        headers = {"X-Consul-Token": self.token} if self.token else {}
+        headers = {"User-Agent": HELPER} | ({"X-Consul-Token": self.token} if self.token else {})
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()

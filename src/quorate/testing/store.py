@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from quorate.common.time_units import SECOND
+from quorate.faults import HELPER
 from quorate.kv.client.aio import Client
 from quorate.kv.client.records import delete
 from quorate.kv.protocol.commands import DELETE_RANGE, Write
@@ -33,7 +34,7 @@ class KvService(HostsService):
         """Call ``work`` with a client of the leader."""
 
         async def run(address: str) -> Value:
-            async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context()) as client:
+            async with Client(address, timeout=TIMEOUT / SECOND, tls=self.ssl_context(), name=HELPER) as client:
                 return await work(client)
 
         return self._client.run(run(self.leader.address))

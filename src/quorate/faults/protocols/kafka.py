@@ -6,6 +6,7 @@ from typing import Any, Final
 from quorate.faults.adapter import Adapter, Request
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
+from quorate.kafka.network.network_client import SASL_CORRELATION_ID
 from quorate.kafka.protocol import (
     Api,
     ErrorCode,
@@ -80,6 +81,7 @@ class KafkaAdapter(Adapter):
             message[8:12],
             write=header.api in _WRITE_APIS,
             client=client,
+            own=header.client_id == "" and header.correlation_id == SASL_CORRELATION_ID,  # The login of our clients.
             has_response=fields.get("acks") != 0,
             partitions=partitions,
             detail=(header, fields, frame, body),

@@ -41,11 +41,13 @@ class KvAdapter(Adapter):
     service = "kv"
 
     def __init__(self) -> None:
-        self._own = False
+        self._client = ""
 
     def parse(self, message: bytes) -> Request | None:
         op, body, kind = message[8], message[9:], 0
         self.opaque = message.startswith(_FORWARDER, 4)
+        if op == wire.HELLO and body[4:]:
+            self._client = body[4:].decode(errors="replace")
         if op == wire.DECISION:
             op, body = int.from_bytes(body[:1]), body[1:]
         if op == wire.WRITE:
@@ -54,7 +56,7 @@ class KvAdapter(Adapter):
         if (op, kind) not in OPERATIONS:
             return None
         names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
-        return Request(OPERATIONS[op, kind], names, message[4:8], write=op == wire.WRITE, own=self._own)
+        return Request(OPERATIONS[op, kind], names, message[4:8], write=op == wire.WRITE, client=self._client)
 
     def outcome(self, request: Request, response: bytes) -> str:
         status = wire.HEAD.unpack_from(response)[2]

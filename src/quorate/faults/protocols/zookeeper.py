@@ -3,9 +3,9 @@
 from struct import Struct, pack, unpack_from
 from typing import Final
 
-from quorate.faults import HELPER
 from quorate.faults.adapter import Adapter, Request
 from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.handshake import HELPER_PASSWORD
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
 _WITH_PATH: Final[dict[int, str]] = {
@@ -56,8 +56,7 @@ class ZooKeeperAdapter(Adapter):
 
     def parse(self, message: bytes) -> Request | None:
         if not self._greeted:
-            # The protocol has no client names, so helpers put theirs in the unused password of a new session.
-            self._greeted, self._own = True, message.startswith(HELPER.encode(), 32)
+            self._greeted, self._own = True, message.startswith(HELPER_PASSWORD, 32)
             return None
         xid, op = unpack_from(">4si", message, 4)
         if op not in OPERATIONS:

@@ -9,6 +9,7 @@ from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, UsageError
+from quorate.faults import HELPER
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import (
     AccessDeniedError,
@@ -27,7 +28,6 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 Value = TypeVar("Value")
 
-_CLIENT_ID: Final = "quorate"
 _VERSIONS: Final = {
     Api.PRODUCE: (3, 9),
     Api.FETCH: (4, 12),
@@ -130,7 +130,7 @@ class _BrokerConnection:
         self.closed = False
         # The connection's own timeout is only a backstop, because it logs a warning.
         self._node = NodeConnection(
-            env, split_host_port(address), _CLIENT_ID, self._on_close, int(timeout * 4000) * MILLISECOND
+            env, split_host_port(address), HELPER, self._on_close, int(timeout * 4000) * MILLISECOND
         )
 
     def _on_close(self, _: NodeConnection) -> None:
@@ -155,7 +155,7 @@ class _BrokerConnection:
     async def _exchange(self, api: Api, version: int, message: Message) -> Message:
         arrived: asyncio.Future[bytes | None] = self._env.loop.create_future()
         correlation_id = self._node.next_correlation_id()
-        request = encode_request(api, version, correlation_id, _CLIENT_ID, message)
+        request = encode_request(api, version, correlation_id, HELPER, message)
         self._node.send_frame(correlation_id, request, lambda f: None if arrived.done() else arrived.set_result(f))
         try:
             async with asyncio.timeout(self._timeout):

@@ -96,6 +96,7 @@ class Client:
         timeout: float = 5.0,
         tls: ssl.SSLContext | None = None,
         key: str | os.PathLike[str] = "",
+        name: str = "",
     ) -> None:
         """Create a client. It connects on first use.
 
@@ -106,6 +107,7 @@ class Client:
             tls: The context for members that have a ``[tls]`` table, such as
                 ``ssl.create_default_context(cafile="ca.pem")``.
             key: The path of the coordinators' key. Only a client that a transaction coordinator uses needs it.
+            name: The client's name in the request log of a test cluster.
 
         Raises:
             UsageError: An address is invalid, or the key file is unusable.
@@ -113,7 +115,7 @@ class Client:
         self.timeout = timeout
         if key:
             read_keys(os.fspath(key))
-        self._router = Router(parse_addresses(addresses), tls, os.fspath(key))
+        self._router = Router(parse_addresses(addresses), tls, os.fspath(key), name)
         self._requests = Requests(self._router)
         self.coordinator = AsyncCoordinatorClient(self._requests, self._deadline)
 

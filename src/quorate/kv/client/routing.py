@@ -56,11 +56,14 @@ def _reason(error: Exception) -> str:
 class Router:
     """A client's connections and its view of the cluster. Deadlines are in loop time."""
 
-    def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None = None, key: str = "") -> None:
+    def __init__(
+        self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None = None, key: str = "", name: str = ""
+    ) -> None:
         """Create a router. ``key`` is the path of the coordinators' key or of the cluster key."""
         self._seeds = addresses
         self._tls = tls
         self._key = key
+        self._greeting = GREETING + name.encode()
         self.members: dict[int, tuple[str, int]] = {}
         self._leader = 0
         """The member id of the last known leader, or 0."""
@@ -123,7 +126,7 @@ class Router:
             async with asyncio.timeout(seconds):
                 connected = await resolver.connect(host, attempt)
                 channel = connected[1]
-                status, body = await channel.request(wire.HELLO, GREETING, loop.time() + seconds)
+                status, body = await channel.request(wire.HELLO, self._greeting, loop.time() + seconds)
         except (OSError, TimeoutError, ConnectionLostError) as error:
             self._failed[address] = loop.time()
             if channel is not None:

@@ -6,7 +6,7 @@ counts the bytes after it. Requests may be pipelined, and responses may arrive i
 
 Each op is listed with its request body and, after the arrow, the body of a DONE response::
 
-    1  HELLO       "QKV", u8 version
+    1  HELLO       "QKV", u8 version, the client's name (optional)
                    -> JSON {"id", "leader", "members": [{"id", "client", ...}]}
     2  WRITE       u32 turn, command
                    -> result (``results``)

@@ -305,7 +305,7 @@ class RequestHandler(ClientConnection):
             raise RemoteProtocolError(f"a request of unknown kind {op}")
 
     def _hello(self, id_: int, body: bytes) -> None:
-        if len(body) != 4 or body[:3] != wire.MAGIC:
+        if len(body) < 4 or body[:3] != wire.MAGIC:
             raise RemoteProtocolError(f"not a client of this store: its HELLO begins with {body[:8]!r}")
         if body[3] != wire.VERSION:
             reason = f"the client uses version {body[3]} of the store's protocol, expected {wire.VERSION}"

@@ -107,12 +107,14 @@ def escaped(name: str) -> str:
 
 
 class Transport:
-    """Sends requests to the members in turn. ``token`` is the ACL token, or empty."""
+    """Sends requests to the members in turn. ``token`` is the ACL token and ``agent`` the User-Agent, or empty."""
 
-    def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None, token: str) -> None:
+    def __init__(
+        self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None, token: str, agent: str = ""
+    ) -> None:
         self.addresses = addresses
         self._tls = tls
-        self._headers = {"X-Consul-Token": token} if token else {}
+        self._headers = {name: value for name, value in (("X-Consul-Token", token), ("User-Agent", agent)) if value}
         self._current = 0
         """The position of the member that responded last."""
 
