@@ -245,7 +245,7 @@ class ControlServer:
             # The client reads the files itself, so that a long log does not block the supervisor.
             return {"folder": self._folder, "members": list(self._children), "since": self._cleared}
         if what == "clear_requests":
-            self._cleared[str(request.get("service") or "")[:20]] = time.time()
+            self._cleared[str(request.get("service"))[:20]] = time.time()
             return (lambda: True), ""
         if what == "may_reset":
             if not self._network:

@@ -111,13 +111,13 @@ def _rows(path: str) -> list[list[Any]]:
 
 
 def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> list[LoggedRequest]:
-    """Return the members' requests in order. ``since`` has the earliest time by service, and for all under ""."""
+    """Return the members' requests in order. ``since`` has the earliest time by service."""
     requests: dict[tuple[str, int], LoggedRequest] = {}
     for member in members:
         for number, *row in _rows(path_of(folder, member)):
             key = member, number
             if len(row) > 2:
-                if row[0] >= max(since.get("", 0), since.get(row[1], 0)):
+                if row[0] >= since.get(row[1], 0):
                     requests[key] = LoggedRequest._make((*row[:2], member, *row[2:], NO_RESPONSE, ""))
             elif key in requests:
                 requests[key] = requests[key]._replace(outcome=row[0], fault=row[1])

@@ -73,6 +73,11 @@ class RuleBook:
             ancestor=_number("ancestor", fields.get("ancestor"), 1, _PID_MAX) if action == "kill_client" else 0,
             application=_flag("application", fields),
         )
+        usable = protocol.selectors_of(operation) if hasattr(protocol, "selectors_of") else protocol.SELECTORS
+        for name in rule.patterns:
+            if name not in usable:
+                others = f"its selectors are {', '.join(usable)}" if usable else "it has no selectors"
+                raise UsageError(f"the rule could never fire, because {operation} names no {name}; {others}")
         if len(json.dumps([*self._rules.values(), rule])) > _BYTES_MAX:
             raise UsageError(f"the rules would have more than {_BYTES_MAX} bytes; remove some")
         try:

@@ -136,6 +136,7 @@ class RegistryService(HostsService):
 
     def reset(self) -> None:
         """Delete all keys and sessions, all instances and checks, and the nodes that clients have registered."""
+        super().reset()
         leader = partial(self._request, self.leader.ports["http"])
         # The keys go first, because the end of a session would start the lock delay of those that it holds.
         leader("DELETE", "/v1/kv/?recurse=true")

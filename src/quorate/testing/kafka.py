@@ -318,6 +318,7 @@ class KafkaService(HostsService):
 
     def reset(self) -> None:
         """Abort all transactions, and delete all groups and topics. The members of a group are removed first."""
+        super().reset()
         self._run(kafka_admin.delete_data)
 
     def _prepare(self) -> None:

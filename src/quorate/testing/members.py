@@ -249,8 +249,8 @@ class Service:
         raise NotImplementedError
 
     def reset(self) -> None:
-        """Delete everything that clients have stored."""
-        raise NotImplementedError
+        """Delete everything that clients have stored, and the log of their requests."""
+        self._control.request("clear_requests", service=self.name)
 
     # ---- Hooks for ``Cluster``
 

@@ -60,6 +60,7 @@ class RedisService(_RespService):
 
     def reset(self) -> None:
         """Delete all keys, scripts and functions."""
+        super().reset()
         master = self.leader.address
         self._command(master, "FLUSHALL")
         with suppress(InspectionError):  # Redis 6 has no functions.

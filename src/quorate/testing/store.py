@@ -28,6 +28,7 @@ class KvService(HostsService):
 
     def reset(self) -> None:
         """Delete all keys."""
+        super().reset()
         self._run(lambda client: client.commit([], [Write(DELETE_RANGE, b"\0", b"")]))
 
     def _run(self, work: Callable[[Client], Awaitable[Value]]) -> Value:

@@ -102,6 +102,7 @@ class ZooKeeperService(HostsService):
 
     def reset(self) -> None:
         """Delete all znodes except those of the servers. It fails if an ACL forbids that."""
+        super().reset()
 
         async def delete(client: ZooKeeperClient, path: str) -> None:
             for _ in range(_DELETE_RETRIES):

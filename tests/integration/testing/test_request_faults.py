@@ -121,6 +121,42 @@ def test_zookeeper_keeps_the_order_of_responses(cluster: Cluster) -> None:
     assert found == [Code.NO_NODE, 0]
 
 
+def test_a_lost_response_hits_the_whole_window(cluster: Cluster) -> None:
+    zookeeper, began = cluster.zookeeper, time.time()
+    with RawClient(*split_host_port(zookeeper.hosts)) as client, zookeeper.faults.drop_response("create"):
+        zookeeper[1].pause()
+        for number in range(3):
+            client.send(Op.CREATE, create_body(f"/window-{number}", b""))
+        zookeeper[1].resume()
+        with pytest.raises(ServerClosedError):
+            client.read()
+    logged = cluster._running().control.requests("zookeeper", began)
+    assert [(each.outcome, each.fault) for each in logged if each.write] == [
+        ("no response", fault) for fault in ("drop_response", "", "")
+    ]
+    with RawClient(*split_host_port(zookeeper.hosts)) as client:
+        assert client.call(Op.CREATE, create_body("/window-2", b""))[-1].err == Code.NODE_EXISTS
+
+
+def test_the_log_has_only_the_application_and_ends_with_a_reset() -> None:
+    with running_cluster(kafka=1, zookeeper=zookeeper_spec(), kv=1, registry=1) as cluster:
+        control = cluster._running().control
+        cluster.reset()
+        with cluster.kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS"):
+            cluster.kafka.produce("orders", "from a helper")
+        control.request("add_rule", service="kv", action="error", operation="write", error="BUSY", application=True)
+        cluster.kv.reset()
+        assert control.requests() == []
+        with store_client(cluster.kv) as client:
+            client.put("stock", b"secret")
+        assert [str(each) for each in control.requests() if each.names] == [
+            "kv write key=stock -> BUSY [fault: error]",
+            "kv write key=stock -> ok",
+        ]
+        cluster.kv.reset()
+        assert control.requests() == []
+
+
 def test_consul(cluster: Cluster) -> None:
     faults = cluster.registry.faults
     with httpx.Client(base_url=f"http://{cluster.registry.consul}/v1/kv/", timeout=TIMEOUT_S) as http:
@@ -308,7 +344,7 @@ def test_large_rules_reach_a_paused_member(cluster: Cluster) -> None:
     [
         ("kafka drop_request Prodcue", "for example Produce"),
         ("kafka error Produce", "error is missing"),
-        ("kafka drop_request Produce --path /a", "expected one of topic, group"),
+        ("kafka drop_request Produce --path /a", "expected one of topic, partition, group"),
         ("zookeeper drop_request create --ms 5", "only for the action delay"),
         ("consul error PUT --error 200", "expected one of 400"),
         ("kv drop_request get --times -1", "expected a number from 0"),

@@ -8,4 +8,6 @@ RETRIABLE, PERMANENT
     By operation, an error after which a client should try again, and one after which it should not.
 EXPIRABLE
     The operations at which the action ``expire`` has an effect.
+
+If some operations lack some selectors, the function ``selectors_of(operation)`` returns those that one has.
 """

@@ -1,6 +1,7 @@
 """Kafka's requests, as rules see them."""
 
 import re
+from collections.abc import Sequence
 from typing import Any, Final
 
 from quorate.faults.adapter import Adapter, Request
@@ -17,6 +18,7 @@ from quorate.kafka.protocol import (
     read_header,
 )
 from quorate.kafka.protocol.messages import encode_request
+from quorate.kafka.protocol.schema import Field, schema
 
 OPERATIONS: Final = {api: api.name.title().replace("_", "") for api in Api}
 ERRORS: Final = [code.name for code in ErrorCode if code]
@@ -42,12 +44,28 @@ _BROKER: Final = re.compile(r"broker-\d+-")
 """The start of the client ids with which brokers connect to each other."""
 _WRITES: Final = re.compile(r"Produce|InitProducerId|EndTxn|.*Commit|.*Delete.*|(Add|Create|(Incremental)?Alter).*")
 _SELECTOR_OF: Final = {
-    **dict.fromkeys(("topic", "topics", "topic_name", "topic_names", "subscribed_topic_names"), "topic"),
+    **dict.fromkeys(("topic", "topics", "topic_id", "topic_name", "topic_names", "subscribed_topic_names"), "topic"),
+    **dict.fromkeys(("partition", "partitions", "partition_index", "partition_indexes", "index"), "partition"),
     **dict.fromkeys(("group_id", "groups", "group_ids", "groups_names", "key", "coordinator_keys"), "group"),
 }
-_PARTITIONS: Final = ("partition", "partitions", "partition_index", "partition_indexes", "index")
 _WRITE_APIS: Final = frozenset(api for api, name in OPERATIONS.items() if _WRITES.fullmatch(name))
 _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
+
+
+def _selector(field: str, parent: str) -> str:
+    """Return the selector for a field of the structure that is the field ``parent``, or ""."""
+    return "topic" if field == "name" and "topic" in parent else _SELECTOR_OF.get(field, "")
+
+
+def selectors_of(operation: str) -> list[str]:
+    """Return the selectors for which an operation's requests have a field."""
+
+    def within(fields: Sequence[Field], parent: str) -> set[str]:
+        own = {_selector(field.name, parent) for field in fields if not field.fields}
+        return own.union(*(within(field.fields, field.name) for field in fields))
+
+    found = within(schema(f"{operation}Request").fields, "")
+    return [selector for selector in SELECTORS if selector in found or selector == "client"]
 
 
 class KafkaAdapter(Adapter):
@@ -96,13 +114,10 @@ class KafkaAdapter(Adapter):
                 if isinstance(item, dict):
                     if field != "forgotten_topics_data":
                         self._collect(item, field, topic, names, pairs)
-                elif field in _PARTITIONS:
-                    pairs.append((topic, str(item)))
-                elif field == "topic_id" or (field == "name" and "topic" in parent) or field in _SELECTOR_OF:
-                    name, selector = (
-                        self._topic(item) if field == "topic_id" else item,
-                        _SELECTOR_OF.get(field, "topic"),
-                    )
+                elif (selector := _selector(field, parent)) == "partition":
+                    pairs += [(topic, str(item))] if isinstance(item, int) else []
+                elif selector:
+                    name = self._topic(item) if field == "topic_id" else item
                     if name and isinstance(name, str):
                         names.setdefault(selector, {})[name] = None
                         topic = name if selector == "topic" else topic

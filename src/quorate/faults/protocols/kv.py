@@ -25,7 +25,7 @@ ERRORS: Final = {
     "UNAVAILABLE": (wire.UNAVAILABLE, b""),
     "BUSY": (wire.BUSY, b""),
 }
-SELECTORS: Final = ("key",)
+SELECTORS: Final = ("key", "client")
 RETRIABLE: Final = dict.fromkeys(OPERATIONS.values(), "BUSY")
 PERMANENT: Final = dict.fromkeys(("get", "list", "write", "prepare", "grant_lease"), "REFUSED")
 EXPIRABLE: Final = ()
@@ -33,6 +33,10 @@ EXPIRABLE: Final = ()
 _ERROR_NAMES: Final = {wire.COMPACTED: "COMPACTED", **{status: name for name, (status, _) in ERRORS.items()}}
 _FORWARDER: Final = bytes((0, 0, 0, 0, wire.HELLO))
 """The id and op with which a member opens a connection to the leader. The ids of clients start at 1."""
+
+
+def selectors_of(operation: str) -> tuple[str, ...]:
+    return SELECTORS if operation in ("get", "list", "watch", "write", "prepare") else ("client",)
 
 
 class KvAdapter(Adapter):

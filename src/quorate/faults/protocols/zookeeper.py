@@ -44,6 +44,10 @@ _PART: Final = Struct(">i?ii")
 """The result of one operation of a multi that failed: its header, and its error."""
 
 
+def selectors_of(operation: str) -> tuple[str, ...]:
+    return () if operation in ("ping", "closeSession") else SELECTORS
+
+
 class ZooKeeperAdapter(Adapter):
     """One connection to ZooKeeper. The first message in each direction is the handshake."""
 

@@ -1,0 +1,175 @@
+"""The interceptor and the request log, for each way in which the network can cut the bytes."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from struct import pack
+from typing import Any, cast
+
+import pytest
+from tests.support.zookeeper_wire import create_body
+
+from quorate.common.environment import BaseHandler, Connection
+from quorate.errors import UsageError
+from quorate.faults import request_log
+from quorate.faults.adapter import Request
+from quorate.faults.interceptor import Injector, Interceptor
+from quorate.faults.protocols import kafka, kv, zookeeper
+from quorate.faults.request_log import LoggedRequest, LogWriter
+from quorate.faults.rule_book import RuleBook
+from quorate.kafka.protocol import Api, encode_request, encode_response
+from quorate.runtime.net.asyncio_environment import Interception
+from quorate.zookeeper.protocol.constants import Code, Op
+
+HANDSHAKE = pack(">iiqiqi16s", 44, 0, 0, 1000, 0, 16, b"")
+GREETING = pack(">iiiqi16s", 36, 0, 1000, 7, 16, b"")
+
+
+def create(xid: int) -> bytes:
+    body = pack(">ii", xid, Op.CREATE) + create_body(f"/{xid}", b"secret")
+    return pack(">i", len(body)) + body
+
+
+def response(xid: int, code: int = 0) -> bytes:
+    return pack(">iiqi", 16, xid, 0, code)
+
+
+def pieces(data: bytes, size: int) -> Iterator[bytes]:
+    return (data[at : at + size] for at in range(0, len(data), size))
+
+
+class Ends(BaseHandler):
+    """Both ends of an interceptor: the server's handler, and the client's socket."""
+
+    peer = local = ("127.0.0.1", 1)
+
+    def __init__(self, folder: Path, **rule: object) -> None:
+        self.server = self.client = b""
+        self._folder = str(folder)
+        book, self.hook = RuleBook(self._folder, ["zookeeper"]), Interception()
+        if rule:
+            book.add({"service": "zookeeper", "operation": "create", **rule})
+        self.hook.state = {"rules": book.active("zookeeper"), "log": request_log.path_of(self._folder, "zookeeper/1")}
+        self.interceptor = Interceptor(Injector(self.hook), zookeeper.ZooKeeperAdapter(), self)
+        self.interceptor.connected(cast(Connection, self))
+
+    def received(self, data: bytes) -> None:
+        self.server += data
+
+    def write(self, data: bytes) -> None:
+        self.client += data
+
+    def connected(self, connection: Connection) -> None: ...
+
+    def closed(self, reason: str) -> None: ...
+
+    def resume_reading(self) -> None: ...
+
+    def log(self) -> list[str]:
+        return [str(each) for each in request_log.read(self._folder, ["zookeeper/1"], {})]
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_without_rules_each_byte_passes_at_once(tmp_path: Path, size: int) -> None:
+    async def run() -> None:
+        ends, sent = Ends(tmp_path), b""
+        for piece in pieces(HANDSHAKE + create(1) + create(2) + create(3), size):
+            ends.interceptor.received(piece)
+            sent += piece
+            assert ends.server == sent
+        responses = GREETING + response(1) + response(-1) + response(2, Code.NODE_EXISTS)
+        for piece in pieces(responses, size):
+            ends.interceptor.write(piece)
+        assert ends.client == responses
+        assert ends.log() == [
+            "zookeeper create path=/1 -> ok",
+            "zookeeper create path=/2 -> NODE_EXISTS",
+            "zookeeper create path=/3 -> no response",
+        ]
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_a_late_response_holds_the_later_ones_until_the_rule_ends(tmp_path: Path, size: int) -> None:
+    async def run() -> None:
+        ends = Ends(tmp_path, action="delay_response", ms=3_600_000, skip=1)
+        requests, responses = HANDSHAKE + create(1) + create(2) + create(3), GREETING + response(1)
+        for piece in pieces(requests, size):
+            ends.interceptor.received(piece)
+        for piece in pieces(responses + response(2), size):
+            ends.interceptor.write(piece)
+        await asyncio.sleep(0)
+        ends.interceptor.write(response(3))
+        assert (ends.server, ends.client) == (requests, responses)
+        assert ends.log()[1] == "zookeeper create path=/2 -> no response [fault: delay_response]"
+        ends.hook.changed({"rules": []})
+        await asyncio.sleep(0)
+        assert ends.client == responses + response(2) + response(3)
+        assert ends.log()[1] == "zookeeper create path=/2 -> ok [fault: delay_response]"
+
+    asyncio.run(run())
+
+
+def test_the_log_is_bounded_and_keeps_the_newest_requests(tmp_path: Path) -> None:
+    writer = LogWriter(request_log.path_of(str(tmp_path), "kv/1"))
+    for number in range(100):
+        writer.update(writer.arrived("kv", 0, "", str(number), {"key": ["k" * 5000] * 500}, True), "", "")
+        writer.flush()
+    assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 5 << 20
+    numbers = [int(each.operation) for each in request_log.read(str(tmp_path), ["kv/1"], {})]
+    assert numbers == list(range(100 - max(len(numbers), 20), 100))
+
+
+def test_a_logged_request_is_one_printable_line() -> None:
+    request = LoggedRequest(0, "kv", "kv/1", 0, "shop", "write", {"key": ["a\n", "\udcff", "c", "d"]}, True, "", "")
+    assert str(request) == r"kv write key=a\n,\udcff,c,+1 client=shop -> ok"
+
+
+def test_topic_ids_are_learned_from_metadata_and_partitions_stay_with_their_topics(tmp_path: Path) -> None:
+    def parse(api: Api, version: int, **fields: object) -> Request:
+        request = kafka.KafkaAdapter(topics).parse(encode_request(api, version, 1, "shop", fields))
+        assert request is not None
+        return request
+
+    def selects(**selectors: object) -> bool:
+        book = RuleBook(str(tmp_path), ["kafka"])
+        book.add({"service": "kafka", "action": "drop_request", "operation": "Fetch", **selectors})
+        return book.active("kafka")[0].selects("kafka", fetch)
+
+    topics: dict[object, str] = {}
+    rows = [{"name": name, "topic_id": name.encode() * 16} for name in "ab"]
+    metadata = parse(Api.METADATA, 12)
+    kafka.KafkaAdapter(topics).outcome(metadata, encode_response(metadata.detail[0], {"topics": rows}))
+    wanted = [{"topic_id": row["topic_id"], "partitions": [{"partition": at}]} for at, row in enumerate(rows)]
+    fetch = parse(Api.FETCH, 13, topics=wanted)
+    assert fetch.names == {"topic": ["a", "b"], "partition": ["0", "1"]}
+    assert [selects(topic="a", partition=0), selects(topic="a", partition=1)] == [True, False]
+    assert [selects(client="sh*"), selects(client="other")] == [True, False]
+
+
+@pytest.mark.parametrize("protocol", [kafka, zookeeper, kv])
+def test_the_search_may_use_each_listed_error(tmp_path: Path, protocol: Any) -> None:
+    service = protocol.__name__.rpartition(".")[2]
+    for operation, error in [*protocol.RETRIABLE.items(), *protocol.PERMANENT.items()]:
+        fields = {"service": service, "action": "error", "operation": operation, "error": error}
+        RuleBook(str(tmp_path), [service]).add(fields)
+    for operation in protocol.OPERATIONS.values():
+        assert set(protocol.selectors_of(operation)) <= set(protocol.SELECTORS)
+
+
+@pytest.mark.parametrize(
+    ("words", "fields", "message"),
+    [
+        ("kafka crash EndTxn", {"topic": "a"}, "EndTxn names no topic; its selectors are client"),
+        ("kafka crash Produce", {"group": "a"}, "its selectors are topic, partition, client"),
+        ("zookeeper crash ping", {"path": "/"}, "ping names no path; it has no selectors"),
+        ("kv crash keep_alive", {"key": "a"}, "keep_alive names no key"),
+        ("kv delay write", {"ms": 1, "after_commit": True}, "use delay_response"),
+        ("kv delay_response write", {}, "ms is missing"),
+    ],
+)
+def test_a_rule_without_effect_is_refused(tmp_path: Path, words: str, fields: dict[str, Any], message: str) -> None:
+    service, action, operation = words.split()
+    with pytest.raises(UsageError, match=message):
+        RuleBook(str(tmp_path), [service]).add({"service": service, "action": action, "operation": operation, **fields})
