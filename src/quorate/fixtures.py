@@ -9,9 +9,12 @@ keep their addresses and data for the whole session.
 
 The report of a failed test lists the injected faults and what the members logged during the test.
 
+With ``--quorate-explore``, pytest searches each test that uses one of these fixtures for consistency bugs.
+
 pytest imports this module in every run, so it imports the rest of Quorate only when a test needs a cluster.
 """
 
+import os
 import sys
 import time
 from collections.abc import Generator, Iterator
@@ -22,12 +25,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pytest
 
 if TYPE_CHECKING:
+    from quorate.explore.pytest_run import Reporter
     from quorate.testing import Cluster, KafkaService, KvService, RegistryService, SentinelService, ZooKeeperService
     from quorate.testing.pool import ClusterPool
     from quorate.testing.specs import Spec
 
 _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
+_SEARCH_OPTIONS: Final = ("explore", "jobs", "budget", "limit", "all_requests")
 
 
 class _Mark(NamedTuple):
@@ -38,20 +43,36 @@ class _Mark(NamedTuple):
 
 
 _POOL: Final["pytest.StashKey[ClusterPool]"] = pytest.StashKey()
+_REPORTER: Final["pytest.StashKey[Reporter]"] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option ``quorate_nodes``, the number of members per service (pytest hook)."""
+    """Register the ini option ``quorate_nodes``, and the options of the search (pytest hook)."""
     parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
+    add = parser.getgroup("quorate", "quorate's search for consistency bugs").addoption
+    add("--quorate-explore", action="store_true", default=None, help="search each test that uses a quorate fixture")
+    add("--quorate-jobs", type=int, metavar="N", help="the number of runs at once, each with its own cluster")
+    add("--quorate-budget", type=float, metavar="SECONDS", help="try no further fault in a test after this time")
+    add("--quorate-limit", type=float, metavar="SECONDS", help="the time after which a run counts as stalled")
+    add("--quorate-all-requests", action="store_true", default=None, help="try faults at all requests, also at reads")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker (pytest hook)."""
+    """Register the marker, and the plugins of the search if it is in use (pytest hook)."""
     config.addinivalue_line(
         "markers", "quorate(**services): configure quorate's fixtures with the arguments of quorate.testing.Cluster"
     )
+    # A pytest process that a test has started is no run of the search.
+    if (folder := os.environ.get("QUORATE_EXPLORE_REPORTS")) and not os.environ.get("PYTEST_CURRENT_TEST"):
+        from quorate.explore import pytest_run
+
+        config.pluginmanager.register(config.stash.setdefault(_REPORTER, pytest_run.plugin(folder)))
+    elif any(config.getoption(f"quorate_{name}") is not None for name in _SEARCH_OPTIONS):
+        from quorate.explore.pytest_search import Searcher
+
+        config.pluginmanager.register(Searcher(config, _specs))
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -60,21 +81,33 @@ def pytest_unconfigure(config: pytest.Config) -> None:
         config.stash[_POOL].close()
 
 
-def _spec(request: pytest.FixtureRequest, service: str) -> "Spec":
+def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
     """Return the service's specification from the closest marker that has one, or else from ``quorate_nodes``."""
     from quorate.errors import UsageError
     from quorate.testing.specs import spec_of
 
-    for marker in request.node.iter_markers("quorate"):
+    for marker in node.iter_markers("quorate"):
         if marker.args:
             raise UsageError("the marker quorate takes only keywords, such as quorate(kafka=Kafka(nodes=1))")
         specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
             return specs[service]
-    nodes = request.config.getini("quorate_nodes")
+    nodes = node.config.getini("quorate_nodes")
     if nodes not in ("1", "3", "5"):
         raise UsageError(f"quorate_nodes in pytest's configuration is {nodes!r}, expected 1, 3 or 5")
     return spec_of(service, int(nodes))
+
+
+def _specs(item: pytest.Item) -> dict[str, "Spec"]:
+    """Return the specification for each of this module's fixtures that a test uses, directly or through others."""
+    specs = {}
+    for name, definitions in getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {}).items():
+        # A project may override a fixture. Its own then uses ours only if it requests it.
+        used = next((one for one in reversed(definitions) if name not in one.argnames), None)
+        if used is not None and used.func.__module__ == __name__:
+            service = name.removeprefix("session_").removeprefix("redis_")
+            specs[name] = _spec(item.session if used.scope == "session" else item, service)
+    return specs
 
 
 def _pool(request: pytest.FixtureRequest) -> "ClusterPool":
@@ -84,24 +117,20 @@ def _pool(request: pytest.FixtureRequest) -> "ClusterPool":
 
 
 @contextmanager
-def _for_test(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+    if _REPORTER in request.config.stash:
+        yield request.config.stash[_REPORTER].cluster(str(request.fixturename), _spec(request.node, service))
+        return
     pool = _pool(request)
-    pooled = pool.acquire(_spec(request, service))
+    pooled = pool.acquire(_spec(request.node, service))
     try:
-        _mark(request.node, pooled.cluster)
+        if request.scope == "function":
+            _mark(request.node, pooled.cluster)
         yield pooled.cluster
     finally:
         # pytest keeps the frames of a failed test, and with them its clients, which may reconnect at any time.
-        (pool.discard if request.node.stash.get(_FAILED, False) else pool.release)(pooled)
-
-
-@contextmanager
-def _for_session(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
-    pooled = _pool(request).acquire(_spec(request, service))
-    try:
-        yield pooled.cluster
-    finally:
-        _pool(request).discard(pooled)
+        is_spoiled = request.scope == "session" or request.node.stash.get(_FAILED, False)
+        (pool.discard if is_spoiled else pool.release)(pooled)
 
 
 def _mark(item: pytest.Item, cluster: "Cluster") -> None:
@@ -162,68 +191,68 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 @pytest.fixture
 def kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
     """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``."""
-    with _for_test(request, "kafka") as cluster:
+    with _cluster(request, "kafka") as cluster:
         yield cluster.kafka
 
 
 @pytest.fixture
 def zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
     """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``."""
-    with _for_test(request, "zookeeper") as cluster:
+    with _cluster(request, "zookeeper") as cluster:
         yield cluster.zookeeper
 
 
 @pytest.fixture
 def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
     """Return sentinels that monitor a real Redis or Valkey master and its replicas."""
-    with _for_test(request, "sentinel") as cluster:
+    with _cluster(request, "sentinel") as cluster:
         yield cluster.sentinel
 
 
 @pytest.fixture
 def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
     """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.kv.client``."""
-    with _for_test(request, "kv") as cluster:
+    with _cluster(request, "kv") as cluster:
         yield cluster.kv
 
 
 @pytest.fixture
 def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
     """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``."""
-    with _for_test(request, "registry") as cluster:
+    with _cluster(request, "registry") as cluster:
         yield cluster.registry
 
 
 @pytest.fixture(scope="session")
 def session_kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
     """Return a separate cluster like ``kafka`` that keeps its addresses and data for the whole session."""
-    with _for_session(request, "kafka") as cluster:
+    with _cluster(request, "kafka") as cluster:
         yield cluster.kafka
 
 
 @pytest.fixture(scope="session")
 def session_zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
     """Return a separate cluster like ``zookeeper`` that keeps its addresses and data for the whole session."""
-    with _for_session(request, "zookeeper") as cluster:
+    with _cluster(request, "zookeeper") as cluster:
         yield cluster.zookeeper
 
 
 @pytest.fixture(scope="session")
 def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
     """Return a separate cluster like ``redis_sentinel`` that keeps its addresses and data for the whole session."""
-    with _for_session(request, "sentinel") as cluster:
+    with _cluster(request, "sentinel") as cluster:
         yield cluster.sentinel
 
 
 @pytest.fixture(scope="session")
 def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
     """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session."""
-    with _for_session(request, "kv") as cluster:
+    with _cluster(request, "kv") as cluster:
         yield cluster.kv
 
 
 @pytest.fixture(scope="session")
 def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
     """Return a separate cluster like ``registry`` that keeps its addresses and data for the whole session."""
-    with _for_session(request, "registry") as cluster:
+    with _cluster(request, "registry") as cluster:
         yield cluster.registry

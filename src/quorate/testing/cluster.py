@@ -105,6 +105,12 @@ class Cluster:
         _RUNNING.add(self)
         return self
 
+    def _attach(self, data_dir: str) -> None:
+        """Use the running cluster of another process, which has the same specifications and also stops it."""
+        self.data_dir = data_dir
+        self._parts = ServiceSet(data_dir, self._specs)
+        _RUNNING.add(self)
+
     def _launch(self, further: Sequence[str] = ()) -> SupervisorProcess:
         options = ["--log-level", self._log_level, *_options(self._specs), *["--fsync"] * self._fsync]
         return SupervisorProcess(self._specs, [*options, *further], self._kept_data_dir)

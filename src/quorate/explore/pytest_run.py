@@ -1,0 +1,142 @@
+"""The pytest plugins inside a run of the search. Each run loads them, so they import only what a fixture needs."""
+
+import json
+import os
+import threading
+import time
+from collections.abc import Generator, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import pytest
+
+from quorate.errors import UsageError
+
+if TYPE_CHECKING:
+    from quorate.testing import Cluster
+    from quorate.testing.specs import Spec
+
+ORDER: Final = "order.json"
+"""The file in the folder of the reports that makes a process run a single test. See ``SingleTest``."""
+
+_CLIENTS: Final = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "redis", "valkey", "quorate")
+"""The packages whose own assertions are errors of a client, and no verdict of the test."""
+_LINES: Final = 8
+_EXIT_SECONDS: Final = 1.0
+"""How long the threads that a test has left behind may delay the end of its process."""
+
+
+def plugin(folder: str) -> "Reporter":
+    """Return the plugin for a pytest process that reports into ``folder``."""
+    order = Path(folder, ORDER)
+    return SingleTest(folder, json.loads(order.read_bytes())) if order.exists() else Reporter(folder)
+
+
+class Reporter:
+    """Writes the failures of a pytest process for ``pytest_verdict``."""
+
+    def __init__(self, folder: str) -> None:
+        self._path = Path(folder, f"{os.getpid()}.jsonl")
+
+    def _write(self, **report: object) -> None:
+        with self._path.open("a", encoding="utf-8") as file:
+            file.write(json.dumps(report) + "\n")
+
+    def cluster(self, fixture: str, spec: "Spec") -> "Cluster":
+        """Return the cluster for one of Quorate's fixtures."""
+        raise UsageError(
+            f"the fixture {fixture} starts its own cluster, which `quorate explore` does not see; "
+            "search this test with `pytest --quorate-explore`"
+        )
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+        report = (yield).get_result()
+        if hasattr(report, "wasxfail"):
+            self._write(skipped="the test is expected to fail")
+        elif report.skipped:
+            self._write(skipped=report.longrepr[2].removeprefix("Skipped: "))
+        elif report.failed and call.excinfo is None:
+            self._write(outcome="ERROR", failure=f"{report.longrepr}\nin {item.nodeid}")
+        elif report.failed and call.excinfo is not None:
+            # A fixture that fails has kept the test from running, so there is no outcome that could be wrong.
+            wrong = [one for one in _leaves(call.excinfo.value) if _is_assertion(one) and call.when != "setup"]
+            error = wrong[0] if wrong else call.excinfo.value
+            lines = f"{type(error).__name__}: {error}".removesuffix(": ").splitlines()[:_LINES]
+            outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else "ASSERTION_FAILED" if wrong else "ERROR"
+            own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
+            where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
+            self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))
+
+    def pytest_sessionfinish(self, exitstatus: int) -> None:
+        if exitstatus == pytest.ExitCode.OK and "PYTEST_XDIST_WORKER" not in os.environ:
+            self._write(outcome="PASSED", failure="")
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _leaves(member)
+    else:
+        yield error
+
+
+def _is_assertion(error: BaseException) -> bool:
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    package = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] if trace else ""
+    return isinstance(error, AssertionError | pytest.fail.Exception) and package not in _CLIENTS
+
+
+class SingleTest(Reporter):
+    """Runs one test for ``pytest --quorate-explore``, with a rule that is in effect only during the test's call.
+
+    ``order`` has the test's ``nodeid`` and ``path``, the ``data_dirs`` of its clusters by fixture, the ``rule`` or
+    None, and the ``fixture`` whose cluster gets the rule.
+    """
+
+    def __init__(self, folder: str, order: Mapping[str, Any]) -> None:
+        super().__init__(folder)
+        self._order = order
+        self._clusters: dict[str, Cluster] = {}
+
+    def cluster(self, fixture: str, spec: "Spec") -> "Cluster":
+        from quorate.testing import Cluster
+
+        if fixture not in self._order["data_dirs"]:
+            pytest.skip(f"the test requests the fixture {fixture} while it runs; name it as a parameter")
+        self._clusters[fixture] = cluster = Cluster(**spec.argument)
+        cluster._attach(self._order["data_dirs"][fixture])
+        return cluster
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self, session: pytest.Session) -> None:
+        session.config.args = [self._order["path"]]
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        items[:] = [item for item in items if item.nodeid == self._order["nodeid"]][:1]
+        if not items:
+            self._write(
+                outcome="ERROR", failure="a new pytest process does not collect this test; its id must not vary"
+            )
+
+    @pytest.hookimpl(hookwrapper=True, trylast=True)
+    def pytest_runtest_call(self) -> Generator[None, Any, None]:
+        if rule := self._order["rule"]:
+            control = self._clusters[self._order["fixture"]]._running().control
+            ancestor = {"ancestor": os.getpid()} if rule["action"] == "kill_client" else {}
+            added = control.request("add_rule", **rule, **ancestor)
+        self._write(began=time.time())
+        yield
+        self._write(ended=time.time())
+        if rule:
+            self._write(fired=any(row["fired"] for row in control.request("remove_rules", id=added["id"])))
+        elif faults := [what for cluster in self._clusters.values() for _, what in cluster.faults]:
+            self._write(skipped=f"the test injects a fault itself ({faults[0]}), and the search tries no pairs")
+
+    def pytest_unconfigure(self) -> None:
+        timer = threading.Timer(_EXIT_SECONDS, os._exit, [0])
+        timer.daemon = True
+        timer.start()

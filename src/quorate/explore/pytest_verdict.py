@@ -1,0 +1,30 @@
+"""The verdict on a run of pytest, from the reports that ``pytest_run`` writes into a folder."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+from quorate.explore.subject import Outcome
+
+_BY_PRIORITY = (Outcome.ASSERTION_FAILED, Outcome.STALLED, Outcome.ERROR, Outcome.PASSED)
+
+
+def environment(folder: str) -> dict[str, str]:
+    """Return the variables that make each pytest process of a command report into ``folder``, which must be empty."""
+    # A pytest process that inherits a current test was started by a test, and does not report.
+    return {"QUORATE_EXPLORE_REPORTS": folder, "PYTEST_CURRENT_TEST": ""}
+
+
+def reports(folder: str) -> list[dict[str, Any]]:
+    """Return all reports. A process that was killed may have left an incomplete line."""
+    texts = [path.read_text("utf-8") for path in sorted(Path(folder).glob("*.jsonl"))]
+    return [json.loads(line) for text in texts for line in text.split("\n")[:-1]]
+
+
+def read(folder: str) -> tuple[Outcome, str] | None:
+    """Return the worst outcome of any test, and its description. It is None if pytest did not run to its end.
+
+    A failed assertion counts even then, because the test's clients may keep pytest from ending.
+    """
+    found = [(Outcome[one["outcome"]], one["failure"]) for one in reports(folder) if "outcome" in one]
+    return min(found, key=lambda one: _BY_PRIORITY.index(one[0]), default=None)
