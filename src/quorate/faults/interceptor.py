@@ -5,7 +5,6 @@ pipelined responses in order, it replaces a request that must not be executed wi
 no-op's response.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -38,7 +37,7 @@ class Injector:
 
     def __init__(self, hook: Interception) -> None:
         self._hook = hook
-        self.loop = asyncio.get_running_loop()
+        self.loop = hook.loop
         self.rules = RequestRules()
         self.clients = Clients()
         self.log = LogWriter(hook.state["log"])

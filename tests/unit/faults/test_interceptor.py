@@ -46,7 +46,7 @@ class Ends(BaseHandler):
     def __init__(self, folder: Path, **rule: object) -> None:
         self.server = self.client = b""
         self._folder = str(folder)
-        book, self.hook = RuleBook(self._folder, ["zookeeper"]), Interception()
+        book, self.hook = RuleBook(self._folder, ["zookeeper"]), Interception(asyncio.get_running_loop())
         if rule:
             book.add({"service": "zookeeper", "operation": "create", **rule})
         self.hook.state = {"rules": book.active("zookeeper"), "log": request_log.path_of(self._folder, "zookeeper/1")}

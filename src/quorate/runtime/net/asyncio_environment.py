@@ -77,7 +77,8 @@ class _Timer:
 class Interception:
     """The hook through which ``quorate.faults`` gets its rules and the connections of clients."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
         self.state: dict[str, Any] = {}
         """The fault state that the supervisor has announced last."""
         self.changed: Callable[[dict[str, Any]], None] = lambda _: None

@@ -54,7 +54,7 @@ class Faults:
         self.delay = 0.0
         """The delay in seconds for all incoming data, and for outgoing data to clients."""
         self.gates: dict[_Proxy, None] = {}
-        self.interception = Interception()
+        self.interception = Interception(loop)
         self._channel = channel
         self._unacknowledged = b""
         channel.setblocking(False)
