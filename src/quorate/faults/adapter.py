@@ -54,6 +54,10 @@ class Adapter(ABC):
         """
         return 4 + int.from_bytes(buffer[:4]) if len(buffer) >= 4 else 0
 
+    def interim(self, buffer: bytearray) -> bytes:
+        """Return what the client awaits before it sends the rest of a request that the server has not seen yet."""
+        return b""
+
     def response_size(self, buffer: bytearray) -> int:
         """Like ``request_size``, for the other direction."""
         return Adapter.request_size(self, buffer)

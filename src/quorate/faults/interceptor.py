@@ -148,6 +148,8 @@ class Interceptor:
                 if not self._injector.rules.active:
                     pieces.append(bytes(memoryview(requests.buffer)[self._passed :]))
                     self._passed = len(requests.buffer)
+                elif not self._passed:
+                    self._send_all([self.adapter.interim(requests.buffer)])
                 break
             passed, self._passed = self._passed, max(self._passed - len(data), 0)
             if starts:
@@ -251,13 +253,13 @@ class Interceptor:
         self._idle_ticks = 0
         while self._responses.buffer:
             continues = self.adapter.unfinished
+            if not (continues or self._responses.rest):
+                self._discarding = False
             data, starts = self._responses.take(incomplete=incomplete)
             if not data:
                 break
-            if starts and not continues:
-                self._discarding = False
-                if exchange := self._exchange_of(data):
-                    self._settle(exchange, data, pieces)
+            if starts and not continues and (exchange := self._exchange_of(data)):
+                self._settle(exchange, data, pieces)
             if not self._discarding:
                 pieces.append(data)
         self._send_all(pieces)

@@ -65,6 +65,13 @@ class AgentProcess:
         self._server: ServerPart | None = None
         self._watches: WatchHandlers | None = None
         self._http: HttpServer
+        self._intercept: Callable[[Handler], Handler] = lambda handler: handler
+        if env.interception is not None:
+            from quorate.faults.interceptor import Injector, Interceptor
+            from quorate.faults.protocols.consul import ConsulAdapter
+
+            injector = Injector(env.interception)
+            self._intercept = lambda handler: Interceptor(injector, ConsulAdapter(), handler)
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         # The steps that can reject the configuration come before any change on disk.
         definitions = parse_definitions(config)
@@ -131,7 +138,7 @@ class AgentProcess:
             env.manager.ready()
 
     def _accept(self) -> Handler:
-        return self._http.accept()
+        return self._intercept(self._http.accept())
 
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS_PATH and self._server is not None:
@@ -154,7 +161,8 @@ class AgentProcess:
         self._http.headers = local.headers = default_policy_header(config.acl.default_policy == "allow")
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):
             for path in paths:
-                ports.callback(env.listen_on([unix_sockets.bind(path, sockets)], local.accept).close)
+                bound = unix_sockets.bind(path, sockets)
+                ports.callback(env.listen_on([bound], lambda: self._intercept(local.accept())).close)
         if not config.acl.enabled:
             exposed = config.http_addresses + (() if config.https_tls.verify_incoming else config.https_addresses)
             if config.eureka.listen and not (config.has_https and config.https_tls.verify_incoming):
