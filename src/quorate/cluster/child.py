@@ -57,6 +57,8 @@ class Child:
         self.address = address
         self.page = page
         self.command = command
+        self.front: list[str] = []
+        """For an external program: the command of a process that holds its port and applies the fault rules."""
         self.log = log
         self.role_probe = role_probe
         self.probe_at = 0.0

@@ -182,7 +182,7 @@ class _Server:
 
     def _preload(self, services: list[str]) -> None:
         for name in services:
-            if SERVICES[name].program is None and launcher.preload(SERVICES[name].command[2]):
+            if launcher.preload(name if SERVICES[name].program else SERVICES[name].command[2]):
                 for module in ("runtime.net.faults", "faults.interceptor", "cli.up_settings", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")
                 if name == "kafka":

@@ -26,6 +26,7 @@ SHARED_DESCRIPTORS: set[int] = set()
 """The descriptors that stay open in all forked descendants of this process."""
 _SERVERS = {
     "up": (),
+    "redis": ("faults.redis_front", "faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),
@@ -44,7 +45,8 @@ _SERVERS = {
         ),
     ),
 }
-"""The subcommands that are forked, and the modules that each imports while it starts."""
+"""The programs that are forked, and the modules that each imports while it starts. All but ``redis`` are commands."""
+_REDIS_FRONT = [sys.executable, "-m", "quorate.faults.redis_front"]
 _CODECS = ("encodings.idna", "encodings.utf_8_sig")
 _SIGNALS = signal.valid_signals()
 
@@ -82,7 +84,8 @@ def launch(
         group: The process group that it joins. By default it has its own, so that only the supervisor gets Ctrl-C.
     """
     program, arguments = list(command[: len(QUORATE)]), command[len(QUORATE) :]
-    if program != QUORATE or arguments[0] not in _SERVERS or not preload(arguments[0]):
+    server = arguments[0] if program == QUORATE else "redis" if program == _REDIS_FRONT else ""
+    if server not in _SERVERS or not preload(server):
         return subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -103,7 +106,7 @@ def launch(
                 preexec()
                 _reset(name, output, environment, {*inherited, *SHARED_DESCRIPTORS}, group)
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-                _run(arguments)
+                _run(program, arguments)
             except BaseException as error:
                 sys.excepthook(type(error), error, error.__traceback__)
                 _flush()
@@ -121,7 +124,7 @@ def preload(subcommand: str) -> bool:
         return False
     gc.disable()  # imports create only long-lived objects
     try:
-        for name in (f"cli.commands.{subcommand}", *_SERVERS[subcommand]):
+        for name in (*([] if subcommand == "redis" else [f"cli.commands.{subcommand}"]), *_SERVERS[subcommand]):
             import_module(f"quorate.{name}")
         for name in _CODECS:
             import_module(name)
@@ -157,13 +160,15 @@ def _reset(name: str, output: tuple[int, int], environment: Mapping[str, str], i
     syscalls.set_process_title(f"quorate {name}")
 
 
-def _run(arguments: Sequence[str]) -> NoReturn:
-    """Run ``python -m quorate`` in this process, and exit with its status."""
+def _run(program: Sequence[str], arguments: Sequence[str]) -> NoReturn:
+    """Run ``python -m MODULE`` in this process, and exit with its status."""
     sys.argv[1:] = arguments
-    sys.orig_argv = [*QUORATE, *arguments]
+    sys.orig_argv = [*program, *arguments]
     status = 0
     try:
-        runpy.run_module("quorate", run_name="__main__")
+        if program != QUORATE:
+            del sys.modules[program[-1]]  # runpy warns of a module that is already imported.
+        runpy.run_module(program[-1], run_name="__main__")
     except SystemExit as end:
         status = int(end.code or 0)
     _flush()
@@ -174,6 +179,32 @@ def _flush() -> None:
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(AttributeError, OSError, ValueError):  # it is missing or closed
             stream.flush()
+
+
+class Fronted:
+    """An external server and the process that holds its port, as one ``Process``. If either ends, both do."""
+
+    def __init__(self, server: Process, front: Process) -> None:
+        self.pid = server.pid
+        self._server, self._front = server, front
+
+    def poll(self) -> int | None:
+        if self._server.poll() is None and self._front.poll() is None:
+            return None
+        self._server.send_signal(signal.SIGKILL)
+        return self.wait()
+
+    def wait(self) -> int:
+        status = self._server.wait()
+        self._front.send_signal(signal.SIGKILL)
+        self._front.wait()
+        return status
+
+    def send_signal(self, number: int, /) -> None:
+        # A server that shuts down still needs its connections, to update its replicas.
+        if number != signal.SIGTERM:
+            self._front.send_signal(number)
+        self._server.send_signal(number)
 
 
 class _Forked:

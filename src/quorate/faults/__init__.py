@@ -7,7 +7,7 @@ A member imports these modules only in a cluster that was started with ``--fault
 
 from typing import Final
 
-SERVICES: Final = ("kafka", "zookeeper", "consul", "kv")
+SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis")
 """The services that rules can name."""
 ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "delay_response", "crash", "kill_client", "expire")
 SELECTORS: Final = ("topic", "partition", "group", "path", "key", "query", "client")

@@ -49,7 +49,9 @@ class RuleBook:
                 late = (name, action) == ("after_commit", "delay")
                 hint = "; for a late response, use delay_response" if late else ""
                 raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {action}{hint}")
-        operation = _choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values()))
+        operation = str(fields.get("operation")).upper()
+        if not (service == "redis" and protocol.MODULE_COMMAND.fullmatch(operation)):
+            operation = _choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values()))
         if action == "expire":
             if not protocol.EXPIRABLE:
                 raise UsageError(f"the action expire is not for {service}, whose clients have no sessions to expire")

@@ -5,15 +5,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from quorate.cluster.services.sentinel import MASTER, STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.faults import HELPER
 from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.sentinel import SentinelInspector
 from quorate.testing.blocking_client import TIMEOUT
+from quorate.testing.faults import RequestFaults
 from quorate.testing.members import Member, Service, wait_for
 
 _QUERY_TIMEOUT: Final = 1 * SECOND
@@ -25,6 +27,13 @@ _MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num
 
 
 class _RespService(Service):
+    _greeting: ClassVar[Sequence[tuple[str, ...]]] = ()
+
+    @property
+    def faults(self) -> RequestFaults:
+        """The faults for single commands to the Redis servers. Requests to the sentinels get none."""
+        return RequestFaults(self._control, "redis")
+
     @property
     def hosts(self) -> list[tuple[str, int]]:
         """The client addresses, as the pairs of host and port that redis-py takes."""
@@ -42,7 +51,7 @@ class _RespService(Service):
     def _pipeline(self, address: str, *commands: tuple[str, ...], timeout: float = TIMEOUT / SECOND) -> list[Any]:
         """Return the replies to commands that share a connection. Raises InspectionError."""
         client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=self.password or "")
-        return self._client.run(client.execute(address, *commands))
+        return self._client.run(client.execute(address, *self._greeting, *commands))[len(self._greeting) :]
 
 
 class RedisService(_RespService):
@@ -50,6 +59,7 @@ class RedisService(_RespService):
 
     name = "redis"
     leader_roles = ("master",)
+    _greeting = (("CLIENT", "SETNAME", HELPER),)
 
     def env(self) -> dict[str, str]:
         """Return ``REDIS_HOSTS``, which begins with the first master, and those that apply of the following.
@@ -71,7 +81,7 @@ class RedisService(_RespService):
 
     def _has_clients(self) -> bool:
         lines = [line for address in self.addresses for line in self._command(address, "CLIENT", "LIST").splitlines()]
-        ours = (b" name=sentinel-", b" flags=S ", b" flags=M ", b" cmd=client")
+        ours = (b" name=sentinel-", b" flags=S", b" flags=M ", b" cmd=client")
         return any(not any(mark in line for mark in ours) for line in lines)
 
     def _remains(self) -> object:

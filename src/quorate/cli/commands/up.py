@@ -122,7 +122,8 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     service_names = [name for name in SERVICES if name in sizes]
     fixed = up_options.ports(arguments, service_names)
     settings = up_options.settings(arguments, service_names)
-    options = ClusterOptions(settings, *up_options.hosts(arguments))._replace(temporary=arguments.temporary)
+    options = ClusterOptions(settings, *up_options.hosts(arguments))
+    options = options._replace(temporary=arguments.temporary, faults=arguments.faults)
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     if arguments.security:
@@ -216,6 +217,7 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
         children[service.name] = [_child(folder, service, number, log_level, program) for number in numbers]
         for number, child in enumerate(children[service.name], 1):
             child.prepare = partial(up_format.prepare, folder, service.name, number)
+            child.front = service.front(folder.layout(service.name, number, service_names))
     # A replica or a sentinel that finds a Redis server absent tries again only a second later.
     servers = children.get("redis", [])
     for child in servers[1:]:

@@ -57,6 +57,8 @@ class ClusterOptions(NamedTuple):
     """The content of the files for TLS, by name."""
     temporary: bool = False
     """True if the data directory is deleted at exit."""
+    faults: bool = False
+    """True if tests may inject faults."""
 
     @property
     def local_host(self) -> str:
@@ -191,6 +193,8 @@ class Service(NamedTuple):
     The executable's only argument is the path of ``file``. Such a member cannot report its role, so it is polled with
     ``probes``. If this raises UsageError, the other services are started without this one.
     """
+    front: Callable[[MemberLayout], list[str]] = lambda layout: []
+    """Returns the command of a process that holds the port of ``program`` and applies the fault rules, if any."""
     log_levels: Mapping[str, str] = {}
     """The server's names for the values of ``--log-level``, where they differ."""
     no_clock_advance_reason: str = ""

@@ -198,6 +198,18 @@ class AsyncioEnvironment:
         """Accept connections on a unix socket that only this user can access. Raises UsageError."""
         return StreamListener(self.loop, self._start, [unix_socket.bind(path)], BACKLOG, lambda: Stream(accept), None)
 
+    def connect_locally(self, path: str, handler: Handler) -> None:
+        """Open a connection to a unix socket. The handler gets ``connected`` or ``closed``."""
+
+        async def connect() -> None:
+            stream = Stream(lambda: handler)
+            try:
+                await self.loop.create_unix_connection(lambda: stream, path)
+            except OSError as error:
+                handler.closed(describe_error(error))
+
+        self._start(connect())
+
     def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
         self._start(self._connect(host, port, handler, timeout))
 

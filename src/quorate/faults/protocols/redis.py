@@ -1,0 +1,233 @@
+"""The commands of Redis and Valkey, as rules see them.
+
+Sources: the RESP specification on redis.io, and the reply of redis-server 7.0.15 to COMMAND.
+"""
+
+import re
+from collections import deque
+from typing import Final
+
+from quorate.faults.adapter import Adapter, Request
+from quorate.sentinel.protocol.resp import command, to_bulk, to_text
+from quorate.sentinel.protocol.split_args import words
+
+_COMMANDS: Final[tuple[tuple[bool, slice | int, str], ...]] = (
+    # Whether the commands write; the arguments that are keys or channels, or the one that counts the following keys.
+    (
+        True,
+        slice(1, 2),
+        """APPEND BITFIELD DECR DECRBY DELEX DELIFEQ EXPIRE EXPIREAT GEOADD GEORADIUS GEORADIUSBYMEMBER GETDEL GETEX
+        GETSET HDEL HEXPIRE HEXPIREAT HGETDEL HGETEX HINCRBY HINCRBYFLOAT HMSET HPERSIST HPEXPIRE HPEXPIREAT HSET HSETEX
+        HSETNX INCR INCRBY INCRBYFLOAT LINSERT LPOP LPUSH LPUSHX LREM LSET LTRIM MOVE PERSIST PEXPIRE PEXPIREAT PFADD
+        PSETEX PUBLISH RESTORE RPOP RPUSH RPUSHX SADD SET SETBIT SETEX SETNX SETRANGE SORT SPOP SPUBLISH SREM XACK
+        XACKDEL XADD XAUTOCLAIM XCLAIM XDEL XDELEX XSETID XTRIM ZADD ZDIFFSTORE ZINCRBY ZINTERSTORE ZPOPMAX ZPOPMIN ZREM
+        ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE ZUNIONSTORE""",
+    ),
+    (True, slice(1, 3), "BLMOVE BRPOPLPUSH COPY GEOSEARCHSTORE LMOVE RENAME RENAMENX RPOPLPUSH SMOVE ZRANGESTORE"),
+    (True, slice(1, None), "DEL PFMERGE SDIFFSTORE SINTERSTORE SUNIONSTORE UNLINK"),
+    (True, slice(1, -1), "BLPOP BRPOP BZPOPMAX BZPOPMIN"),
+    (True, slice(1, None, 2), "MSET MSETNX"),
+    (True, slice(2, 3), "XGROUP"),
+    (True, slice(2, None), "BITOP"),
+    (True, 1, "LMPOP ZMPOP"),
+    (True, 2, "BLMPOP BZMPOP EVAL EVALSHA FCALL"),
+    (True, slice(0), "FLUSHALL FLUSHDB MIGRATE SWAPDB XREADGROUP"),
+    (
+        False,
+        slice(1, 2),
+        """BITCOUNT BITFIELD_RO BITPOS DUMP EXPIRETIME GEODIST GEOHASH GEOPOS GEORADIUSBYMEMBER_RO GEORADIUS_RO
+        GEOSEARCH GET GETBIT GETRANGE HEXISTS HEXPIRETIME HGET HGETALL HKEYS HLEN HMGET HPEXPIRETIME HPTTL HRANDFIELD
+        HSCAN HSTRLEN HTTL HVALS LINDEX LLEN LPOS LRANGE PEXPIRETIME PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER SORT_RO
+        SRANDMEMBER SSCAN STRLEN SUBSTR TTL TYPE XLEN XPENDING XRANGE XREVRANGE ZCARD ZCOUNT ZLEXCOUNT ZMSCORE
+        ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN
+        ZSCORE""",
+    ),
+    (False, slice(1, 3), "LCS"),
+    (False, slice(1, None), "EXISTS MGET PFCOUNT SDIFF SINTER SUNION TOUCH WATCH"),
+    (False, slice(2, 3), "OBJECT XINFO"),
+    (False, 1, "SINTERCARD ZDIFF ZINTER ZINTERCARD ZUNION"),
+    (False, 2, "EVALSHA_RO EVAL_RO FCALL_RO"),
+    (False, slice(0), "DBSIZE EXEC KEYS RANDOMKEY SCAN XREAD"),
+)
+_SUBSCRIPTIONS: Final = ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE")
+_DATA: Final = {name: (writes, keys) for writes, keys, names in _COMMANDS for name in names.split()}
+_OTHERS: Final = """ACL BGREWRITEAOF BGSAVE CLIENT CLUSTER COMMAND CONFIG DISCARD ECHO FUNCTION HELLO INFO LASTSAVE
+    MEMORY MULTI PING PUBSUB QUIT RESET ROLE SAVE SCRIPT SELECT SLOWLOG TIME UNWATCH WAIT WAITAOF"""
+
+OPERATIONS: Final = {name: name for name in (*_DATA, *_SUBSCRIPTIONS, *_OTHERS.split())}
+MODULE_COMMAND: Final = re.compile(r"[A-Z]{1,16}\.[A-Z_]{1,24}")
+"""The further operations, such as ``JSON.SET``. They count as writes of their first argument."""
+ERRORS: Final = (
+    "BUSY",
+    "ERR",
+    "LOADING",
+    "MASTERDOWN",
+    "MISCONF",
+    "NOPERM",
+    "NOREPLICAS",
+    "NOSCRIPT",
+    "OOM",
+    "READONLY",
+)
+SELECTORS: Final = ("key", "client")
+RETRIABLE: Final = dict.fromkeys(_DATA.keys() - {"PUBLISH", "SPUBLISH"}, "LOADING")
+PERMANENT: Final = {name: "MISCONF" if _DATA[name][0] and name in RETRIABLE else "NOPERM" for name in _DATA}
+"""Unlike OOM, a failed disk hits every write, also one that deletes."""
+EXPIRABLE: Final[tuple[str, ...]] = ()
+
+_PROBE: Final = b"INFO replication\r\n"
+"""The status probe of ``cluster.services.redis``. Client libraries send no inline commands."""
+_SENTINEL: Final = re.compile(r"sentinel-\w{8}-(cmd|pubsub|hello)")
+_PUBLICATION: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n([ps]?(?:message|subscribe|unsubscribe))\r\n")
+
+
+class _Scanner:
+    """Finds the end of a RESP value, without decoding it or reading any part twice."""
+
+    def __init__(self) -> None:
+        self._at, self._left = 0, 1
+
+    def size(self, buffer: bytearray) -> int:
+        """Return the size of the value at the start of ``buffer``, or 0. Raises ValueError."""
+        at, left = self._at, self._left
+        while left and (end := buffer.find(b"\r\n", at)) >= 0:
+            kind, line = buffer[at], buffer[at + 1 : end]
+            at, left = end + 2, left - 1
+            if kind in b"$=!":
+                at += length + 2 if (length := int(line)) >= 0 else 0
+            elif kind in b"*~>%|":
+                # Attributes (|) are a map that comes before the value.
+                left += max(int(line), 0) * (2 if kind in b"%|" else 1) + (kind in b"|")
+        self._at, self._left = (at, left) if left else (0, 1)
+        return 0 if left else at
+
+
+def selectors_of(operation: str) -> tuple[str, ...]:
+    """Return the selectors that can match a command."""
+    keyless = _DATA[operation][1] == slice(0) if operation in _DATA else operation in _OTHERS.split()
+    return ("client",) if keyless and operation not in ("EXEC", "XREAD", "XREADGROUP") else SELECTORS
+
+
+def _arguments(message: bytes) -> list[bytes]:
+    if not message.startswith(b"*"):
+        return [to_bulk(word) for word in words(to_text(message))]
+    found, at = [], message.index(b"\n") + 1
+    while at < len(message):
+        start = message.index(b"\n", at) + 1
+        at = start + max(int(message[at + 1 : start]), 0) + 2
+        found.append(message[start : at - 2])
+    return found
+
+
+def _keys(name: str, arguments: list[bytes]) -> list[bytes]:
+    if name in ("XREAD", "XREADGROUP"):
+        folded = [word.upper() for word in arguments]
+        streams = arguments[folded.index(b"STREAMS") + 1 :] if b"STREAMS" in folded else []
+        return streams[: len(streams) // 2]
+    if name not in _DATA:
+        return arguments[1:] if name in _SUBSCRIPTIONS else arguments[1:2] if "." in name else []
+    keys = _DATA[name][1]
+    if isinstance(keys, slice):
+        return arguments[keys]
+    count = b"".join(arguments[keys : keys + 1])
+    return arguments[keys + 1 :][: int(count)] if count.isdigit() and len(count) < 10 else []
+
+
+class RedisAdapter(Adapter):
+    """A connection with RESP2 or RESP3. The commands of a transaction are written by its EXEC, which has their keys."""
+
+    service = "redis"
+
+    def __init__(self) -> None:
+        self._requests, self._responses = _Scanner(), _Scanner()
+        self._name = ""
+        self._first = True
+        self._queued: list[Request] | None = None
+        """The commands since MULTI, or None outside a transaction."""
+        self._awaited: deque[tuple[str, list[str]]] = deque()
+        """The commands that await their replies, with their keys."""
+        self._channels: dict[str, set[str]] = {}
+        """The subscriptions, by the command that adds them."""
+        self._confirmations = 0
+        """The further replies to the last command, which gets one for each channel."""
+        self._pushes = False
+        """True if publications come as RESP3 pushes, and not as arrays."""
+
+    def request_size(self, buffer: bytearray) -> int:
+        return self._requests.size(buffer) if buffer.startswith(b"*") else buffer.find(b"\n") + 1
+
+    def response_size(self, buffer: bytearray) -> int:
+        return self._responses.size(buffer)
+
+    def parse(self, message: bytes) -> Request | None:
+        if not (arguments := _arguments(message)):
+            return None  # Redis ignores it.
+        name = arguments[0].upper().decode("latin-1")
+        options = [word.upper() for word in arguments[1:-1]] if name in ("CLIENT", "HELLO") else []
+        if b"SETNAME" in options:
+            self._name = to_text(arguments[options.index(b"SETNAME") + 2])
+        # Rules are not for replicas and sentinels. After the other commands, replies no longer pair with commands.
+        self.opaque = bool(
+            name in ("REPLCONF", "PSYNC", "SYNC", "MONITOR")
+            or options[:1] == [b"REPLY"]
+            or (name in _SUBSCRIPTIONS and self._queued is not None)
+            or _SENTINEL.fullmatch(self._name)
+        )
+        if self.opaque:
+            return None
+        known = (name in OPERATIONS or MODULE_COMMAND.fullmatch(name)) and message != _PROBE
+        keys = [to_text(key) for key in _keys(name, arguments)] if known else []
+        request = Request(name if known else "", {"key": keys}, client=self._name)
+        request.write = _DATA[name][0] if name in _DATA else "." in name
+        request.own = self._first and name == "PING"  # A replica begins so, before it can be recognized.
+        self._first = False
+        self._awaited.append((name, keys))
+        return self._in_transaction(name, request)
+
+    def _in_transaction(self, name: str, request: Request) -> Request:
+        queued = self._queued
+        if name in ("MULTI", "EXEC", "DISCARD", "RESET"):
+            self._queued = (queued or []) if name == "MULTI" else None
+            if name == "EXEC" and queued:
+                request.names = {"key": list(dict.fromkeys(key for one in queued for key in one.names["key"]))}
+                request.write = any(one.detail for one in queued)
+        elif queued is not None:
+            request.detail, request.write = request.write, False
+            queued.append(request)
+        return request
+
+    def response_id(self, message: bytes) -> bytes | None:
+        if self._confirmations:
+            self._confirmations -= 1
+            return None
+        found, push = _PUBLICATION.match(message), message.startswith(b">")
+        name, keys = self._awaited[0] if self._awaited else ("", [])
+        if found and name in _SUBSCRIPTIONS and found[1].decode().upper() == name:
+            channels = self._channels.setdefault(name.replace("UN", ""), set())
+            self._confirmations, self._pushes = max(len(keys or channels) - 1, 0), push
+            if "UN" in name:
+                channels -= set(keys or channels)
+            else:
+                channels.update(keys)
+        elif push or not self._awaited or (found and not self._pushes and any(self._channels.values())):
+            return None
+        elif name == "RESET" and message.startswith(b"+"):
+            self._channels.clear()
+        self._awaited.popleft()
+        return b""
+
+    def outcome(self, request: Request, response: bytes) -> str:
+        if request.operation == "EXEC" and response in (b"*-1\r\n", b"_\r\n"):
+            return "aborted"  # A watched key has changed.
+        if not response.startswith(b"-"):
+            return ""
+        code = re.match(rb"-([A-Z]{1,20})\s", response)  # A script chooses its errors, which may hold values.
+        return code[1].decode() if code else "ERR"
+
+    def no_op(self, request: Request) -> bytes:
+        """Return a command that lacks its argument. Like any refused command, it makes an open transaction fail."""
+        return command("DISCARD" if request.operation == "EXEC" else "ECHO")
+
+    def error(self, request: Request, name: str, response: bytes) -> bytes:
+        aborted = "EXECABORT Transaction discarded because of: " if request.operation == "EXEC" else ""
+        return f"-{aborted}{name} injected by a fault rule\r\n".encode()

@@ -1,0 +1,50 @@
+"""The process that holds the port of a test cluster's Redis server, and applies the fault rules to its clients.
+
+The server listens only on a unix socket, and announces this port. So clients, sentinels and replicas all know it by
+one address, and no reply needs to be rewritten. The supervisor starts, pauses and kills both processes together.
+"""
+
+import logging
+import os
+import sys
+from functools import partial
+from typing import Final
+
+from quorate.common.environment import Handler
+from quorate.faults.forwarder import Forwarder
+from quorate.faults.interceptor import Injector, Interceptor
+from quorate.faults.protocols.redis import RedisAdapter
+from quorate.runtime import loop
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import PemSource, accepting
+from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
+
+_CLIENT_CERTIFICATES: Final = {"yes": REQUIRED, "optional": OPTIONAL, "no": NONE}
+
+
+def main(port: str, host: str, folder: str, path: str, *tls: str) -> int:
+    """Run until a stop signal, and return the exit status. The arguments are values from redis.conf."""
+    # The log is the server's, whose last line must tell why it did not start.
+    logging.basicConfig(level=logging.ERROR)
+    os.chdir(folder)
+
+    def start(env: AsyncioEnvironment) -> loop.Stopper:
+        assert env.interception is not None
+        injector = Injector(env.interception)
+
+        def accept() -> Handler:
+            return Interceptor(injector, RedisAdapter(), Forwarder([partial(env.connect_locally, path)]))
+
+        context = None
+        if tls:
+            certificate, key, authority, clients = tls
+            context = accepting(_CLIENT_CERTIFICATES[clients.lower()])
+            PemSource(PemFiles(certificate, key, authority)).load(context)
+        env.secured(context, None).listen(host, int(port), accept)
+        return lambda stopped: stopped()
+
+    return loop.run(start)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
