@@ -154,8 +154,6 @@ def test_the_search_may_use_each_listed_error(tmp_path: Path, protocol: Any) -> 
     for operation, error in [*protocol.RETRIABLE.items(), *protocol.PERMANENT.items()]:
         fields = {"service": service, "action": "error", "operation": operation, "error": error}
         RuleBook(str(tmp_path), [service]).add(fields)
-    for operation in protocol.OPERATIONS.values():
-        assert set(protocol.selectors_of(operation)) <= set(protocol.SELECTORS)
 
 
 @pytest.mark.parametrize(
@@ -163,6 +161,7 @@ def test_the_search_may_use_each_listed_error(tmp_path: Path, protocol: Any) -> 
     [
         ("kafka crash EndTxn", {"topic": "a"}, "EndTxn names no topic; its selectors are client"),
         ("kafka crash Produce", {"group": "a"}, "its selectors are topic, partition, client"),
+        ("kafka crash CreateDelegationToken", {}, "does not decode"),
         ("zookeeper crash ping", {"path": "/"}, "ping names no path; it has no selectors"),
         ("kv crash keep_alive", {"key": "a"}, "keep_alive names no key"),
         ("kv delay write", {"ms": 1, "after_commit": True}, "use delay_response"),

@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
+from quorate.errors import UsageError
 from quorate.faults.adapter import Adapter, Request
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
@@ -58,13 +59,16 @@ def _selector(field: str, parent: str) -> str:
 
 
 def selectors_of(operation: str) -> list[str]:
-    """Return the selectors for which an operation's requests have a field."""
+    """Return the selectors for which an operation's requests have a field. Raises UsageError."""
 
     def within(fields: Sequence[Field], parent: str) -> set[str]:
         own = {_selector(field.name, parent) for field in fields if not field.fields}
         return own.union(*(within(field.fields, field.name) for field in fields))
 
-    found = within(schema(f"{operation}Request").fields, "")
+    try:
+        found = within(schema(f"{operation}Request").fields, "")
+    except KeyError:
+        raise UsageError(f"the rule could never fire, because Quorate does not decode {operation} requests") from None
     return [selector for selector in SELECTORS if selector in found or selector == "client"]
 
 
