@@ -33,7 +33,8 @@ _REPORTS: Final = (
 _CRASHES: Final = (
     r"^(?:(Exception ignored|Exception in thread|future: |handle: ).*\n)?Traceback \(most recent call last\):\n"
     r"(?: .*\n)+(?P<text>\w.*\n)",
-    r"^ +\+-+(?:\+-+)? 1 -+\n(?: +\| (?:Traceback| ).*\n)+ +\| (?P<text>\w.*\n)",  # the first of an ExceptionGroup
+    # the first of an ExceptionGroup, after its causes
+    r"^ +\+-+(?:\+-+)? 1 -+\n(?: +\|.*\n)* +\|  .*\n +\| (?P<text>\w.*\n)",
     r"^ *\^+\n\n?(?P<text>\w.*\n(?:(?! +at ).*\n){0,20})(?=(?:.*\n){1,200}?Node\.js v)",
     rf'^Exception in thread "main" (?P<text>{_JAVA}.*\n)',
     r"^thread 'main'.* panicked at .*\n(?P<text>(?:(?!note: |stack backtrace).+\n)+)",
@@ -53,7 +54,7 @@ _ONLY_AN_ERROR: Final = re.compile(
 _EXCEPTION: Final = re.compile(
     r"\A[\w.$]+(?: \[\w+\])?(?::|$)|\Acalled `|^code: 'ERR_|\A.*: [A-Z]\w*(?: \{|\()", re.MULTILINE
 )
-_GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: (.*\n(?: {8,}.*\n)*)", re.MULTILINE)
+_GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
 _GO_ERROR: Final = re.compile(r"\berr(?:or)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
 
