@@ -66,6 +66,7 @@ nav:
       - Web console: console.md
   - Libraries:
       - Clusters in tests: testing.md
+      - Finding consistency bugs: explore.md
       - ZooKeeper client: zookeeper-client.md
       - Confirmed Redis writes: sentinel-writes.md
       - Locks and fencing tokens: locks.md

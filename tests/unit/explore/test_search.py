@@ -1,0 +1,161 @@
+"""The plan, the replays and the report of a search, for tests whose runs are given."""
+
+import re
+import threading
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from quorate.explore import plan, report
+from quorate.explore.plan import Fault, Kind, Target
+from quorate.explore.search import Options, Result, search
+from quorate.explore.subject import Outcome, RuleFields, Run
+from quorate.faults.request_log import LoggedRequest
+
+TEST, WORKER = 10, 11
+
+
+def request(operation: str, path: str, outcome: str = "", pid: int = TEST) -> LoggedRequest:
+    write = not operation.startswith("get")
+    return LoggedRequest(0, "zookeeper", "zookeeper/1", pid, "", operation, {"path": [path]}, write, outcome, "")
+
+
+def planned(
+    *recordings: Sequence[LoggedRequest], kind: Kind = Kind.LOST_RESPONSE, everything: bool = False
+) -> list[str]:
+    runs = [Run(Outcome.PASSED, requests=requests, pid=TEST) for requests in recordings]
+    faults = plan.faults(runs, all_requests=everything, late=1)
+    return [str(fault).partition("zookeeper ")[2] for fault in faults if fault.kind is kind]
+
+
+def test_the_first_and_the_last_write_that_every_recording_has_get_faults() -> None:
+    read, write = request("getData", "/a"), request("setData", "/a")
+    assert planned([read, *[write] * 9], [read, *[write] * 7]) == ["setData path=/a #1", "setData path=/a #7"]
+    assert len(planned([read, write, write, write], everything=True)) == 4
+
+
+def test_a_rejected_write_gets_no_fault_but_counts_for_skip() -> None:
+    assert planned([request("create", "/a", "NO_NODE"), request("create", "/a")]) == ["create path=/a #2"]
+
+
+def test_random_and_numbered_names_become_patterns() -> None:
+    def recording(word: str) -> list[LoggedRequest]:
+        paths = [f"/run-{word}/x", "/v2/[a]", "/seat-1", "/seat-2", "/seat-3", "/lock-0000000000"]
+        return [request("create", path) for path in paths]
+
+    assert [text.removeprefix("create path=") for text in planned(recording("qzx"), recording("k3f"))] == [
+        "/run-*/x #1",
+        "/v2/[[]a] #1",
+        "/seat-* #1",
+        "/seat-* #3",
+        "/lock-* #1",
+    ]
+
+
+def test_only_workers_are_killed_and_counted() -> None:
+    requests = [request("setData", "/a"), request("setData", "/a", pid=WORKER), request("setData", "/b", pid=0)]
+    assert planned(requests, kind=Kind.KILL_BEFORE) == ["setData path=/a #1"]
+    assert "setData path=/a #2" in planned(requests)
+
+
+class Scripted:
+    """A test with four writes. ``behavior`` gets each rule, and returns the outcome, or None if it does not fire."""
+
+    name = "a test"
+
+    def __init__(self, behavior: Callable[[RuleFields], Outcome | None], pid: int = TEST) -> None:
+        self.behavior = behavior
+        self.requests = [request("setData", "/a", pid=pid)] * 4
+        self.rules: list[RuleFields] = []
+
+    def run(self, rule: RuleFields | None, limit: float) -> Run:
+        self.rules.append(rule or {})
+        outcome = self.behavior(rule or {})
+        fired = bool(rule and outcome)
+        return Run(outcome or Outcome.PASSED, "AssertionError: \x1b<4>", self.requests, fired, 0.1, None, TEST)
+
+
+def searched(subject: Scripted, options: Options | None = None) -> Result:
+    return search(subject, options or Options(), lambda line: None)
+
+
+def fails_at(*actions: str, outcome: Outcome = Outcome.ASSERTION_FAILED) -> Callable[[RuleFields], Outcome]:
+    return lambda rule: outcome if rule.get("action") in actions else Outcome.PASSED
+
+
+def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None:
+    result = searched(subject := Scripted(fails_at("drop_response", "delay_response")))
+    (finding,) = result.findings
+    assert len(finding.others) == 2
+    assert subject.rules[-2:] == [finding.trial.fault.rule, {}]
+    assert 'zookeeper.faults.drop_response("setData", path="/a"' in report.render(result, pytest=True)
+    suite = ElementTree.fromstring(report.junit([result], pytest=False))[0]
+    assert (suite.get("failures"), suite.get("errors"), suite.get("skipped")) == ("3", "0", "0")
+
+
+@pytest.mark.parametrize(
+    ("outcome", "heading"),
+    [(Outcome.ERROR, "Not retried"), (Outcome.STALLED, "Stalled"), (Outcome.UNCLASSIFIED, "could not be classified")],
+)
+def test_other_failures_are_listed_but_are_no_finding(outcome: Outcome, heading: str) -> None:
+    result = searched(Scripted(fails_at("drop_response", outcome=outcome)))
+    assert not result.findings
+    assert heading in report.render(result, pytest=False)
+
+
+def test_a_failure_that_does_not_recur_is_no_finding() -> None:
+    outcomes = iter([Outcome.PASSED, Outcome.PASSED, Outcome.ASSERTION_FAILED])
+    result = searched(Scripted(lambda rule: next(outcomes, Outcome.PASSED)))
+    assert (len(result.findings), len(result.unconfirmed)) == (0, 1)
+
+
+@pytest.mark.parametrize(("passes", "error"), [(0, "fails without any fault"), (1, "passed once"), (3, "no longer")])
+def test_a_test_that_fails_without_faults_is_an_error(passes: int, error: str) -> None:
+    outcomes = iter([Outcome.PASSED] * passes)
+    result = searched(Scripted(lambda rule: next(outcomes, Outcome.ASSERTION_FAILED)))
+    assert error in result.error
+    assert not result.findings
+
+
+def test_a_test_without_requests_is_an_error() -> None:
+    subject = Scripted(fails_at())
+    subject.requests = []
+    assert "sends no request" in searched(subject).error
+
+
+def test_a_fault_that_is_not_reached_moves_to_an_earlier_request_and_never_passes() -> None:
+    result = searched(Scripted(lambda rule: None if rule.get("skip") == 3 or "ms" in rule else Outcome.PASSED))
+    assert [trial.fault.skip for trial in result.trials if trial.fault.kind is Kind.LOST_RESPONSE] == [0, 2]
+    assert result.trials[-1].verdict == "not reached"
+
+
+def test_runs_that_collide_fall_back_to_one_job() -> None:
+    caller = threading.current_thread()
+    subject = Scripted(
+        lambda rule: Outcome.PASSED if threading.current_thread() is caller else Outcome.ASSERTION_FAILED
+    )
+    result = searched(subject, Options(jobs=4))
+    assert {trial.verdict for trial in result.trials} == {"passed"}
+    assert "one ran at a time" in result.notes[0]
+
+
+def test_the_budget_ends_the_search() -> None:
+    result = searched(Scripted(fails_at()), Options(budget=1e-9))
+    assert (result.runs, result.trials) == (2, [])
+    assert "time budget" in result.notes[0]
+
+
+def test_a_test_behind_a_launcher_is_killed_only_once() -> None:
+    result = searched(subject := Scripted(fails_at("kill_client", outcome=Outcome.UNCLASSIFIED), pid=WORKER))
+    assert [rule.get("action") for rule in subject.rules].count("kill_client") == 1
+    assert {trial.verdict for trial in result.trials} == {"passed"}
+
+
+def test_each_recipe_exists() -> None:
+    headings = re.findall(r"^### (.*)", (Path(__file__).parents[3] / "docs/testing.md").read_text(), re.MULTILINE)
+    kafka = [Target("kafka", operation, ()) for operation in ("Produce", "OffsetCommit", "EndTxn")]
+    for target in (*kafka, Target("zookeeper", "create", ()), Target("redis", "SET", ())):
+        for kind in Kind:
+            assert set(report.recipes(Fault(kind, target, {}, 0))) <= set(headings)
