@@ -3,13 +3,15 @@
 import argparse
 import re
 import socket
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
+from typing import Any
 
 from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
 from quorate.cluster.services import ALIASES, HOST, SERVICES
 from quorate.cluster.services.table import ANY_HOST
+from quorate.common.address import is_host_port
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 
@@ -21,6 +23,22 @@ _OUTSIDE = ("192.0.2.1", 9)
 _SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
 _SECRET = re.compile(r"pass|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
 _PORT_MAX = 65536 - MAX_NODES
+_PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel")
+
+
+class _AddUpstream(argparse.Action):
+    """Appends to ``--upstream``, which replaces the default of ``--services``."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: str | Sequence[Any] | None,
+        option_string: str | None = None,
+    ) -> None:
+        namespace.upstream = [*namespace.upstream, values]
+        if namespace.services is parser.get_default("services"):
+            namespace.services = ""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -30,6 +48,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=",".join(SERVICES),
         help="the services to start, each with an optional number of members (default: %(default)s); eureka "
         "starts consul, registry starts consul and zookeeper, and sentinel also starts redis",
+    )
+    parser.add_argument(
+        "--upstream",
+        metavar="NAME=HOST:PORT,…",
+        action=_AddUpstream,
+        default=[],
+        help=f"put a proxy with faults per request in front of running servers of {', '.join(_PROXIED)}, and start "
+        "only the services that --services names (may be repeated)",
     )
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
@@ -87,17 +113,18 @@ def words(arguments: argparse.Namespace) -> list[str]:
     found = []
     for name, default in vars(parser.parse_args([])).items():
         option, value = f"--{name.replace('_', '-')}", getattr(arguments, name)
-        if value != default:
+        if value != default or (name == "services" and arguments.upstream):
             items = value if isinstance(value, list) else [value]
             found += [option if item is True else f"{option}={item}" for item in items]
     return found
 
 
 def services(arguments: argparse.Namespace) -> dict[str, int | None]:
-    """Return the services to start, each with its number of members if one was given. Raises UsageError."""
+    """Return the services, also those upstream, each with its number of members if one was given. Raises UsageError."""
+    proxied = upstream(arguments)
     named: dict[str, int | None] = {}
     needed: dict[str, int | None] = {}
-    for item in arguments.services.split(","):
+    for item in arguments.services.split(",") if arguments.services or not proxied else ():
         name, separator, text = item.strip().partition("=")
         if name not in SERVICES and name not in _PARTS:
             raise UsageError(f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_PARTS})}")
@@ -107,7 +134,34 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
             raise UsageError(f"--services: {service} is given both {named[service]} and {count} members")
         named[service] = count or named.get(service)
         needed |= dict.fromkeys(others, count)
-    return {**needed, **named}
+    found = {**needed, **named}
+    for name in proxied:
+        if found.get(name):
+            raise UsageError(f"--services: {name} is upstream, so its number of members cannot be chosen")
+    if "sentinel" in found and "redis" in proxied and "sentinel" not in proxied:
+        raise UsageError("--services sentinel monitors its own Redis servers; add --upstream sentinel=HOST:PORT")
+    for option in ("nodes", "security", "fsync") if set(found) <= set(proxied) else ():
+        if getattr(arguments, option):
+            raise UsageError(f"--{option} has no effect, because all services are upstream")
+    if proxied and (arguments.bind != HOST or arguments.advertise):
+        raise UsageError(f"--bind and --advertise cannot be used with --upstream, whose proxies listen only on {HOST}")
+    return found | dict.fromkeys(proxied)
+
+
+def upstream(arguments: argparse.Namespace) -> dict[str, list[str]]:
+    """Return the addresses by service. Redis has none if they come from its sentinels. Raises UsageError."""
+    found: dict[str, list[str]] = {}
+    for item in arguments.upstream:
+        name, _, addresses = item.partition("=")
+        if name not in _PROXIED:
+            raise UsageError(f"--upstream: expected NAME=HOST:PORT with one of {', '.join(_PROXIED)}, found {name!r}")
+        for address in _items([addresses]):
+            if "/" in address or not is_host_port(address):
+                raise UsageError(f"--upstream {name}: expected HOST:PORT, found {address.rpartition('@')[2]!r}")
+            found.setdefault(name, []).append(address)
+    if len(found.get("redis", ())) > 1:
+        raise UsageError("--upstream redis: expected one address; for a master with replicas, use --upstream sentinel")
+    return {"redis": [], **found} if "sentinel" in found else found
 
 
 def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, int]:
@@ -138,6 +192,8 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
         option = f"--set {name}.{key}"
         if name in ALIASES:
             name, key = ALIASES[name], f"eureka.{key}" if name == "eureka" else key
+        if name in upstream(arguments):
+            raise UsageError(f"{option}: {name} is upstream, and its settings are never changed")
         if name not in started:
             raise UsageError(f"{option}: {name} is not started, expected one of {', '.join(started)}")
         if name in ("sentinel", "redis"):

@@ -14,7 +14,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from quorate.cluster.child import Child
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
@@ -94,6 +94,7 @@ class ControlServer:
             shutdown: Makes the supervisor stop.
         """
         self._description = description
+        self._upstream = cast(Mapping[str, object], description.get("upstream", {}))
         self._shutdown = shutdown
         self._network = network
         self._children = {child.name: child for child in children}
@@ -248,6 +249,9 @@ class ControlServer:
             self._cleared[str(request.get("service"))[:20]] = time.time()
             return (lambda: True), ""
         if what == "may_reset":
+            named = request.get("service")
+            if all(child.partition("/")[0] in self._upstream for child in ([named] if named else self._children)):
+                raise UsageError(f"reset never deletes data upstream, where {named or 'every service'} is")
             if not self._network:
                 raise UsageError(
                     "reset deletes data, so it needs a cluster that was started with `quorate up --faults`"
@@ -267,11 +271,13 @@ class ControlServer:
         if self._rules is None:
             from quorate.faults.rule_book import RuleBook
 
-            self._rules = RuleBook(self._folder, (name.partition("/")[0] for name in self._children))
+            self._rules = RuleBook(self._folder, (name.partition("/")[0] for name in self._children), self._upstream)
         return self._rules
 
     def _inject(self, child: Child, what: str, request: dict[str, Any]) -> tuple[Condition, str]:
         """Execute a command for one member. Raises UsageError."""
+        if child.name.partition("/")[0] in self._upstream:
+            raise UsageError(f"{child.name} is a proxy for upstream servers, which get only faults per request")
         if what in ("kill", "stop"):
             child.off = True
             if child.process is not None:
@@ -402,13 +408,15 @@ class ControlServer:
             for port in self._children[other].ports.values()
         )
         service = child.name.partition("/")[0]
+        # The proxy of the sentinels also leads to the Redis servers that they announce.
+        ruled = "redis" if service == "sentinel" and service in self._upstream else service
         state = {
             "ports": ports,
             "clients": child.name in self._cut_from_clients,
             "delay_ms": self._delays.get(child.name, 0),
             "advanced_ms": self._advanced.get(service, 0),
             "elapsed_ms": self._elapsed.get(service, 0),
-            "rules": [] if self._rules is None else self._rules.active(service),
+            "rules": [] if self._rules is None else self._rules.active(ruled),
             "log": request_log.path_of(self._folder, child.name),
         }
         return json.dumps(state).encode()

@@ -117,6 +117,7 @@ def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
         "endpoints": endpoints(folder.options.local_host),
         "advertised": endpoints(folder.options.host),
         "credentials": {name: found for name, found in credentials.items() if found},
+        "upstream": {},
     }
 
 

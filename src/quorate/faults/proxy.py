@@ -12,9 +12,11 @@ from importlib import import_module
 from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
+from quorate.common.environment import Handler
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
+from quorate.faults.interceptor import Injector, Interceptor
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import PROXY
@@ -24,6 +26,13 @@ log = logging.getLogger("quorate.faults.proxy")
 _HOST: Final = "127.0.0.1"
 _CONNECT_TIMEOUT: Final = 5 * SECOND
 _ROUTES_MAX: Final = 256
+_ADAPTERS: Final = {
+    "kafka": "KafkaAdapter",
+    "zookeeper": "ZooKeeperAdapter",
+    "consul": "ConsulAdapter",
+    "redis": "RedisAdapter",
+}
+"""The class in each module of ``protocols``. A proxy imports only the protocols that it relays."""
 
 
 class _Proxy:
@@ -31,6 +40,9 @@ class _Proxy:
 
     def __init__(self, env: AsyncioEnvironment) -> None:
         self._env = env
+        assert env.interception is not None
+        self._injector = Injector(env.interception)
+        self._topics: dict[object, str] = {}
         self._routes: dict[Address, Address] = {}
 
     def listen(self, service: str, port: int, servers: list[Address]) -> Address:
@@ -39,7 +51,15 @@ class _Proxy:
         if service in ("kafka", "sentinel"):
             make = partial(import_module(f"quorate.faults.announcements.{service}").Announcements, self._route)
         connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
-        address = self._env.listen(_HOST, port, lambda: Forwarder(connectors, make())).address
+
+        def accept() -> Handler:
+            forwarder = Forwarder(connectors, make())
+            if service not in _ADAPTERS:
+                return forwarder
+            adapter = getattr(import_module(f"quorate.faults.protocols.{service}"), _ADAPTERS[service])
+            return Interceptor(self._injector, adapter(self._topics) if service == "kafka" else adapter(), forwarder)
+
+        address = self._env.listen(_HOST, port, accept).address
         log.info("%s:%d leads to %s at %s", *address, service, ", ".join(join_host_port(*one) for one in servers))
         return address
 

@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, Final
@@ -27,9 +27,10 @@ _AFTER_COMMIT: Final = ("drop_response", "delay_response")
 
 
 class RuleBook:
-    """The rules for the running ``services``, with their counters in ``folder``."""
+    """The rules for the running ``services``, with their counters in ``folder``. Some may be ``upstream``."""
 
-    def __init__(self, folder: str, services: Iterable[str]) -> None:
+    def __init__(self, folder: str, services: Iterable[str], upstream: Collection[str] = ()) -> None:
+        self._upstream = upstream
         self._folder = folder
         running = set(services)
         self._services = [name for name in SERVICES if name in running]
@@ -44,6 +45,8 @@ class RuleBook:
         service = _choice("service", fields.get("service"), self._services)
         protocol = import_module(f"quorate.faults.protocols.{service}")
         action = _choice("action", fields.get("action"), ACTIONS)
+        if action == "crash" and service in self._upstream:
+            raise UsageError(f"the action crash is not for {service}, whose servers are upstream")
         for name, actions in _ACTIONS_OF.items():
             if fields.get(name) and action not in actions:
                 late = (name, action) == ("after_commit", "delay")

@@ -35,7 +35,9 @@ class KafkaService(HostsService):
 
     def _run(self, work: Callable[[KafkaClient], Awaitable[Value]], extra_seconds: float = 0.0) -> Value:
         password = self._credentials.get("password")
-        login = Login("PLAIN", ADMIN, password) if password else None
+        login = (
+            Login(self._credentials.get("mechanism", "PLAIN"), self._login_name(ADMIN), password) if password else None
+        )
 
         async def run() -> Value:
             async with KafkaClient(
@@ -274,7 +276,7 @@ class KafkaService(HostsService):
             self.hosts,
             security_protocol(bool(password), bool(self.ca_file)),
             self._mechanism,
-            password and user,
+            password and self._login_name(user),
             password,
             self.ca_file,
             self.certificate_file,
@@ -304,7 +306,9 @@ class KafkaService(HostsService):
         settings = self._settings(user, "bootstrap.servers security.protocol sasl.mechanism - - - - -")
         if password := self._password(user):
             module = PLAIN_MODULE if self._mechanism == "PLAIN" else SCRAM_MODULE
-            settings["sasl.jaas.config"] = jaas_module(module, {"username": user, "password": password})
+            settings["sasl.jaas.config"] = jaas_module(
+                module, {"username": self._login_name(user), "password": password}
+            )
         for store, path in (("truststore", self.ca_file), ("keystore", self._key_store)):
             if path:
                 settings |= {f"ssl.{store}.type": "PEM", f"ssl.{store}.location": path}

@@ -10,6 +10,7 @@ from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
+from quorate.runtime.process.sd_notify import PROXY
 from quorate.runtime.tls.context import client_context
 from quorate.testing.blocking_client import TIMEOUT, BlockingClient
 from quorate.testing.faults import RequestFaults
@@ -40,6 +41,7 @@ class Parts(Protocol):
     client: BlockingClient
     specs: Mapping[str, Spec]
     credentials: Mapping[str, Mapping[str, str]]
+    master_name: str
 
     def get(self, kind: type[Part]) -> Part: ...
 
@@ -175,6 +177,10 @@ class Service:
             raise UsageError(f"{self.name} has no user {user!r}, expected one of {', '.join(users)}")
         return users[user]
 
+    def _login_name(self, user: str) -> str:
+        """Return the name with which a user logs in. For upstream servers, ``admin`` stands for the given user."""
+        return self._credentials.get("user", user) if user == ADMIN else user
+
     def _env(self, prefix: str, **values: str | None) -> dict[str, str]:
         values |= {"CA_FILE": self.ca_file, "CERT_FILE": self.certificate_file, "KEY_FILE": self.key_file}
         return {f"{prefix}_{name}": value for name, value in values.items() if value}
@@ -193,7 +199,8 @@ class Service:
         return [
             member
             for member in self.members
-            if rows[member.name]["role"] in self.leader_roles and 2 * rows[member.name]["lost"] < len(self.members)
+            if rows[member.name]["role"] in (*self.leader_roles, PROXY)
+            and 2 * rows[member.name]["lost"] < len(self.members)
         ]
 
     @property

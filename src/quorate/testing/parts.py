@@ -1,9 +1,10 @@
 """The services of a running cluster, for ``Cluster``, ``quorate run`` and ``quorate fault``."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.services.sentinel import MASTER
 from quorate.testing.blocking_client import BlockingClient
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
@@ -36,7 +37,11 @@ class ServiceSet:
         self.control = ControlClient(data_dir)
         self.client = BlockingClient()
         self.specs = specs or {}
-        self.credentials: Mapping[str, Mapping[str, str]] = self.control.request("describe")["credentials"]
+        description = self.control.request("describe")
+        self.credentials: Mapping[str, Mapping[str, str]] = description["credentials"]
+        self.upstream: Mapping[str, Sequence[str]] = description["upstream"]
+        """The addresses of the servers behind a proxy, by service. The one member of such a service is its proxy."""
+        self.master_name: str = description.get("master_name") or MASTER
         self.names = list(dict.fromkeys(row["name"].partition("/")[0] for row in self.control.request("members")))
         self._made: dict[type[Service], Service] = {}
 
@@ -58,14 +63,15 @@ class ServiceSet:
         return [self.get(kind) for kind in SERVICE_TYPES.values() if not self._missing(kind)]
 
     def reset(self, name: str | None = None) -> None:
-        """Delete the data of the service ``name``, or of all running services.
+        """Delete the data of the service ``name``, or of all running services that are not upstream.
 
         Raises:
-            QuorateError: The reset failed, or the cluster was started without ``--faults``.
+            QuorateError: The reset failed, the service is upstream, or the cluster was started without ``--faults``.
         """
-        self.control.request("may_reset")
+        self.control.request("may_reset", service=name and SERVICE_TYPES[name].name)
         for service in [self.get(SERVICE_TYPES[name])] if name else self.all():
-            service.reset()
+            if service.name not in self.upstream:
+                service.reset()
 
     def close(self) -> None:
         """Close the control connection and the client. The cluster keeps running."""

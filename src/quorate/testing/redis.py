@@ -7,7 +7,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from quorate.cluster.services.sentinel import MASTER, STATE_FILE
+from quorate.cluster.services.sentinel import STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -96,7 +96,11 @@ class SentinelService(_RespService):
 
     name = "sentinel"
     needs = ("redis",)
-    master_name: Final = MASTER
+
+    @property
+    def master_name(self) -> str:
+        """The name under which the sentinels know the master."""
+        return self._parts.master_name
 
     @cached_property
     def redis(self) -> RedisService:
@@ -146,16 +150,15 @@ class SentinelService(_RespService):
         They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
         """
         hosts = ",".join(self.addresses)
-        return self._env("REDIS", SENTINEL_HOSTS=hosts, SENTINEL_MASTER=MASTER, PASSWORD=self.password)
+        return self._env("REDIS", SENTINEL_HOSTS=hosts, SENTINEL_MASTER=self.master_name, PASSWORD=self.password)
 
     def _views(self) -> list[dict[bytes, bytes]]:
         """Return what each responsive sentinel knows about the master."""
         views = []
         for address in self.addresses:
             with suppress(UnreachableError):
-                views.append(
-                    _mapping(self._command(address, "SENTINEL", "MASTER", MASTER, timeout=_QUERY_TIMEOUT / SECOND))
-                )
+                words = "SENTINEL", "MASTER", self.master_name
+                views.append(_mapping(self._command(address, *words, timeout=_QUERY_TIMEOUT / SECOND)))
         return views
 
     def reset(self) -> None:

@@ -69,7 +69,8 @@ class SupervisorProcess:
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
             for service in parts.all():
-                service._prepare()
+                if service.name not in parts.upstream:
+                    service._prepare()
         except BaseException:
             parts.close()
             raise

@@ -30,7 +30,11 @@ class ZooKeeperService(HostsService):
         """Return the arguments for kazoo: ``KazooClient(**zookeeper.kazoo_config())``. SASL needs pure-sasl."""
         config: dict[str, Any] = {"hosts": self.hosts}
         if password := self._password(user):
-            config["sasl_options"] = {"mechanism": "DIGEST-MD5", "username": user, "password": password}
+            config["sasl_options"] = {
+                "mechanism": "DIGEST-MD5",
+                "username": self._login_name(user),
+                "password": password,
+            }
         if self.ca_file:
             config |= {"use_ssl": True, "ca": self.ca_file, "certfile": self.certificate_file, "keyfile": self.key_file}
         return config
@@ -41,12 +45,12 @@ class ZooKeeperService(HostsService):
         They are ``ZOOKEEPER_USERNAME``, ``_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
         """
         password = self._password(user)
-        return self._env("ZOOKEEPER", HOSTS=self.hosts, USERNAME=password and user, PASSWORD=password)
+        return self._env("ZOOKEEPER", HOSTS=self.hosts, USERNAME=password and self._login_name(user), PASSWORD=password)
 
     @property
     def _login(self) -> list[tuple[str, bytes]]:
         password = self._password(ADMIN)
-        return [("sasl", f"{ADMIN}:{password}".encode())] if password else []
+        return [("sasl", f"{self._login_name(ADMIN)}:{password}".encode())] if password else []
 
     def _run(self, work: Callable[[ZooKeeperClient], Awaitable[Value]], hosts: str = "") -> Value:
         """Call ``work`` with a client that sees all earlier writes."""

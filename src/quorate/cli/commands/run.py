@@ -175,7 +175,8 @@ def prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic], warn: Calla
             try:
                 parts.get(KafkaService).create_topic(*topic)
             except AlreadyExistsError:
-                warn(f"warning: {supervisor.data_dir} already has the topic {topic.name}, which is not changed")
+                where = "the upstream Kafka" if "kafka" in parts.upstream else supervisor.data_dir
+                warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
         for service in parts.all():
             environment |= service.env()
     return environment | {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}

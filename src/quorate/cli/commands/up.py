@@ -119,8 +119,11 @@ def _temporary(path: str) -> Iterator[None]:
 def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | None) -> int:
     of_a_test = arguments.with_parent is not None
     sizes = up_options.services(arguments)
-    service_names = [name for name in SERVICES if name in sizes]
-    fixed = up_options.ports(arguments, service_names)
+    proxied = up_options.upstream(arguments)
+    arguments.faults |= bool(proxied)
+    # The members must not know of an upstream service, or Consul's would register its instances in that ZooKeeper.
+    service_names = [name for name in SERVICES if name in sizes and name not in proxied]
+    fixed = up_options.ports(arguments, sizes)
     settings = up_options.settings(arguments, service_names)
     options = ClusterOptions(settings, *up_options.hosts(arguments))
     options = options._replace(temporary=arguments.temporary, faults=arguments.faults)
@@ -131,6 +134,11 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
+    upstream = None
+    if proxied:
+        from quorate.cluster.upstream import Upstream
+
+        upstream = Upstream(proxied)
     restrict_umask()
     folder = DataFolder(arguments.data_dir, options)
     first = None if of_a_test else USUAL_BASE
@@ -149,6 +157,8 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     sys.stderr.write(record_protections(folder.path, options, service_names))
     children = _children(folder, service_names, arguments.log_level)
     description = discovery.describe(folder, service_names)
+    if upstream is not None:
+        children += upstream.add(folder, description)
     lines = ["ready", *(f"{name} {','.join(addresses)}" for name, addresses in description["advertised"].items())]
 
     console = _console(arguments, folder.path, secured=bool(description["credentials"]))
