@@ -1,0 +1,31 @@
+"""The original servers, for tests of ``--upstream``."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support import kafka, redis
+from tests.support.clusters import running_ensemble
+from tests.support.consul_agents import Consul
+from tests.support.ensembles import THEIRS
+
+from quorate.common.address import join_host_port
+
+
+@contextmanager
+def original(service: str, folder: Path) -> Iterator[str]:
+    """Run the original of a service in a new directory, and yield the value for ``--upstream``."""
+    folder.mkdir()
+    if service == "kafka":
+        with kafka.Cluster(kafka.APACHE, folder, 2, {"transaction.state.log.num.partitions": "2"}) as cluster:
+            yield f"kafka={cluster.nodes[0].address}"
+    elif service == "zookeeper":
+        with running_ensemble(THEIRS, folder) as hosts:
+            yield f"zookeeper={hosts}"
+    elif service == "consul":
+        with Consul(folder) as agent:
+            yield f"consul={agent.http}"
+    else:
+        with redis.Fleet(folder, [redis.REDIS] * 2, replicas=1) as fleet:
+            master = fleet.ready()
+            yield f"{service}={join_host_port(*(master if service == 'redis' else fleet.sentinels[0]).address)}"
