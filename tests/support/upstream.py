@@ -1,23 +1,34 @@
-"""The original servers, for tests of ``--upstream``."""
+"""The original servers, for tests of ``--upstream``. As a program, this deletes the data of one of them."""
 
+import asyncio
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import httpx
 from tests.support import kafka, redis
 from tests.support.clusters import running_ensemble
 from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS
 
-from quorate.common.address import join_host_port
+from quorate.common.address import join_host_port, split_host_port
+from quorate.inspection.kafka import KafkaClient
+from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.testing import kafka_admin
 
 
 @contextmanager
-def original(service: str, folder: Path) -> Iterator[str]:
+def original(service: str, folder: Path, brokers: int = 2) -> Iterator[str]:
     """Run the original of a service in a new directory, and yield the value for ``--upstream``."""
     folder.mkdir()
     if service == "kafka":
-        with kafka.Cluster(kafka.APACHE, folder, 2, {"transaction.state.log.num.partitions": "2"}) as cluster:
+        with kafka.Cluster(
+            kafka.APACHE,
+            folder,
+            brokers,
+            {"offsets.topic.num.partitions": "2", "transaction.state.log.num.partitions": "2"},
+        ) as cluster:
             yield f"kafka={cluster.nodes[0].address}"
     elif service == "zookeeper":
         with running_ensemble(THEIRS, folder) as hosts:
@@ -29,3 +40,22 @@ def original(service: str, folder: Path) -> Iterator[str]:
         with redis.Fleet(folder, [redis.REDIS] * 2, replicas=1) as fleet:
             master = fleet.ready()
             yield f"{service}={join_host_port(*(master if service == 'redis' else fleet.sentinels[0]).address)}"
+
+
+async def _reset(service: str, address: str) -> None:
+    if service == "kafka":
+        async with KafkaClient(address, timeout=kafka.TIMEOUT_S) as client:
+            await kafka_admin.delete_data(client)
+    elif service == "zookeeper":
+        async with ZooKeeperClient(address) as zookeeper:
+            for name in set(await zookeeper.children("/")) - {"zookeeper"}:
+                await zookeeper.delete(f"/{name}", recursive=True)
+    elif service == "consul":
+        async with httpx.AsyncClient(base_url=f"http://{address}", verify=False) as consul:
+            (await consul.delete("/v1/kv/?recurse")).raise_for_status()
+    else:
+        redis.client(*split_host_port(address)).flushall()
+
+
+if __name__ == "__main__":
+    asyncio.run(_reset(*sys.argv[1].split("=")))

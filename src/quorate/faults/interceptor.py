@@ -21,7 +21,7 @@ from quorate.faults.clients import Clients
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, crash, refund
 from quorate.runtime.net.asyncio_environment import Interception
-from quorate.runtime.net.stream import Stream
+from quorate.runtime.net.stream import WRITE_HIGH_WATER, WRITE_LOW_WATER, Stream
 
 _MESSAGE_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else, such as a four-letter word."""
@@ -345,12 +345,17 @@ class Interceptor:
         else:
             self._late.append(action)
             self._late_bytes += size
+            if self._late_bytes > WRITE_HIGH_WATER:
+                self._handler.writing_paused()
 
     def _release(self) -> None:
+        paused = self._late_bytes > WRITE_HIGH_WATER
         late, self._late, self._late_bytes = self._late or [], None, 0
         for action in late:
             action()
             self._log.flush()
+        if paused and self._open and self.queued() <= WRITE_LOW_WATER:  # Otherwise the connection reports it later.
+            self._handler.writing_resumed()
 
     # ---- The rest of the Handler interface
 
