@@ -1,0 +1,153 @@
+"""``pytest --quorate-explore``, and the verdict on a command that runs pytest."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from quorate.explore import pytest_verdict
+from quorate.explore.subject import Outcome
+
+pytestmark = pytest.mark.slow
+
+CLIENT = """
+import os, threading, time
+import pytest
+from kazoo.client import KazooClient
+from kazoo.exceptions import KazooException
+
+@pytest.fixture
+def client(zookeeper):
+    client = KazooClient(zookeeper.hosts, timeout=40)
+    client.start(60)
+    client.create("/count", b"0")
+    client.set("/count", b"0")
+    yield client
+    client.set("/count", client.retry(client.get, "/count")[0])
+    client.stop()
+
+def increment(client):
+    client.set("/count", b"%d" % (int(client.get("/count")[0]) + 1))
+"""
+
+
+def run(folder: Path, tests: str, *options: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    (folder / "test_app.py").write_text(tests)
+    (folder / "pytest.ini").write_text("[pytest]\nquorate_nodes = 1\n")
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "quorate.fixtures", "-ra", *options],
+        cwd=folder,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "COLUMNS": "200", **variables},
+        capture_output=True,
+        text=True,
+    )
+
+
+def test_a_bug_is_found_in_the_call_with_fresh_state(tmp_path: Path) -> None:
+    tests = """
+CALLS = []
+
+@pytest.mark.parametrize("_", ["a b::c[d]"])
+def test_counter(client, _):
+    CALLS.append(1)
+    client.retry(increment, client)
+    assert client.retry(client.get, "/count")[0] == b"%d" % len(CALLS)
+
+def test_without_a_fixture():
+    assert False
+"""
+    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=2", "--junitxml=junit.xml")
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "1 failed, 1 deselected" in done.stdout
+    (failure,) = ElementTree.parse(tmp_path / "junit.xml").iterfind(".//failure")
+    assert "AssertionError: assert b'2' == b'1'" in str(failure.text)
+    # The rule has no `skip`, although the fixture has sent the same request.
+    assert 'zookeeper.faults.drop_response("setData", path="/count"' in str(failure.text)
+    assert "skip=" not in str(failure.text)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("workers", [[], ["-p", "xdist.plugin", "-n2"]], ids=["alone", "xdist"])
+def test_only_a_wrong_outcome_exits_with_1(tmp_path: Path, workers: list[str]) -> None:
+    tests = """
+@pytest.mark.parametrize("reaction", [lambda: os._exit(9), lambda: time.sleep(600)], ids=["crash", "hang"])
+def test_safe(client, reaction):
+    threading.Thread(target=time.sleep, args=[600]).start()
+    try:
+        increment(client)
+    except KazooException:
+        reaction()
+
+def test_session(session_kv):
+    from quorate.kv.client.sync import Client
+    with Client(session_kv.hosts) as client:
+        client.put("a", "b")
+
+def test_broken(zookeeper):
+    assert 1 == 2
+
+def test_silent(zookeeper):
+    pass
+
+@pytest.mark.skip("not today")
+def test_skipped(zookeeper):
+    pass
+
+@pytest.mark.xfail
+def test_xfail(zookeeper):
+    assert False
+
+def test_own_fault(client, zookeeper):
+    with zookeeper.faults.delay("setData", 1):
+        increment(client)
+
+def test_two_clusters(zookeeper, session_zookeeper):
+    pass
+
+class TestOverridden:
+    @pytest.fixture
+    def kafka(self):
+        pass
+
+    def test_other_fixture(self, kafka):
+        assert False
+"""
+    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-limit=15", "--quorate-jobs=4", *workers)
+    assert done.returncode == 3, done.stdout + done.stderr
+    for text in (
+        "3 passed, 4 skipped",
+        "2 errors",
+        "pytest exited with 9",
+        "It was still running after 15 s",
+        "fails without any fault",
+        "sends no request",
+        "not today",
+        "expected to fail",
+        "injects a fault itself",
+        "both zookeeper and session_zookeeper start zookeeper",
+    ):
+        assert text in done.stdout, done.stdout
+
+
+def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
+    cases = {
+        "assert 1 == 2": "ASSERTION_FAILED AssertionError: assert 1 == 2",
+        "pytest.fail('twice')": "ASSERTION_FAILED Failed: twice",
+        "with pytest.raises(OSError): pass": "ASSERTION_FAILED Failed: DID NOT RAISE",
+        "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
+        "raise OSError('AssertionError: no')": "ERROR OSError: AssertionError: no",
+        "exec('assert False', {'__name__': 'kafka.conn'})": "ERROR AssertionError",
+        "request.getfixturevalue('kv')": "ERROR UsageError: the fixture kv starts its own cluster",
+    }
+    tests = "".join(f"def test_{number}(request):\n    {line}\n" for number, line in enumerate(cases))
+    tests += "@pytest.fixture\ndef broken():\n    assert 0\ndef test_setup(broken):\n    pass\n"
+    (folder := tmp_path / "reports").mkdir()
+    run(tmp_path, "import pytest\n" + tests, **pytest_verdict.environment(str(folder)))
+    found = [f"{one['outcome']} {one['failure']}" for one in pytest_verdict.reports(str(folder))]
+    for line, start in zip(found, [*cases.values(), "ERROR AssertionError"], strict=True):
+        assert line.startswith(start)
+    failure = "AssertionError: assert 1 == 2\nin test_app.py::test_0, line 3"
+    assert pytest_verdict.read(str(folder)) == (Outcome.ASSERTION_FAILED, failure)
