@@ -179,13 +179,13 @@ def _pairs(reply: list[bytes]) -> list[bytes]:
     return [b"%s: %s" % pair for pair in zip(reply[::2], reply[1::2], strict=True)]
 
 
-_REDIS_READS: Final[dict[bytes, tuple[str, Callable[[Any], list[bytes]]]]] = {
-    b"string": (f"GETRANGE 0 {_VALUE_LIMIT}", lambda reply: [reply]),
-    b"list": (f"LRANGE 0 {_LIMIT}", list),
-    b"stream": (f"XRANGE - + COUNT {_LIMIT}", lambda reply: [b" ".join(fields) for _, fields in reply]),
-    b"set": (f"SRANDMEMBER {_LIMIT}", list),
-    b"hash": (f"HRANDFIELD {_LIMIT} WITHVALUES", _pairs),
-    b"zset": (f"ZRANGE 0 {_LIMIT} WITHSCORES", _pairs),
+_REDIS_READS: Final[dict[str, tuple[str, Callable[[Any], list[bytes]]]]] = {
+    "string": (f"GETRANGE 0 {_VALUE_LIMIT}", lambda reply: [reply]),
+    "list": (f"LRANGE 0 {_LIMIT}", list),
+    "stream": (f"XRANGE - + COUNT {_LIMIT}", lambda reply: [b" ".join(fields) for _, fields in reply]),
+    "set": (f"SRANDMEMBER {_LIMIT}", list),
+    "hash": (f"HRANDFIELD {_LIMIT} WITHVALUES", _pairs),
+    "zset": (f"ZRANGE 0 {_LIMIT} WITHSCORES", _pairs),
 }
 """For each type, a command with a bounded reply, and the entries in that reply."""
 
@@ -203,9 +203,9 @@ def _redis(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -
         reads = [(word, key, *rest) for key, kind, _ in found for word, *rest in [_REDIS_READS[kind][0].split()]]
         for (key, kind, ttl), reply in zip(found, redis._pipeline(master, select, *reads)[1:], strict=True):
             values = _REDIS_READS[kind][1](reply)
-            lock = "it stays until its TTL ends" if ttl >= 0 and kind == b"string" else ""
+            lock = "it stays until its TTL ends" if ttl >= 0 and kind == "string" else ""
             for value in values if len(values) < _LIMIT else ():
-                yield Entry(f"Redis key {key}", _text(value), 0 if kind in (b"list", b"stream") else None, lock)
+                yield Entry(f"Redis key {key}", _text(value), 0 if kind in ("list", "stream") else None, lock)
 
 
 _READERS: Final[dict[str, tuple[str, Callable[[ServiceSet, Sequence[str], Sequence[LoggedRequest]], Any]]]] = {
