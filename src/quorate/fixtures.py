@@ -170,7 +170,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if call.when != "setup" or call.excinfo is not None:
         # The test may reach a cluster that is not among its arguments, or may not have been called at all.
         clusters = list(getattr(sys.modules.get("quorate.testing.cluster"), "_RUNNING", ()))
-        failure = "; ".join(filter(None, map(_end_rules, clusters)))
+        failure = "\n".join(filter(None, map(_end_rules, clusters)))
         if failure and report.passed:
             report.outcome, report.longrepr = "failed", failure
             item.stash[_FAILED] = True

@@ -37,6 +37,13 @@ def print_text(text: str) -> None:
     sys.stdout.write(printable(text, keep="\n"))
 
 
+def print_failure(text: str | None) -> int:
+    """Print a message of several lines on standard error, unless it is None, and return the exit status."""
+    if text is not None:
+        sys.stderr.write("quorate: " + printable(text, keep="\n") + "\n")
+    return int(text is not None)
+
+
 def print_result(arguments: argparse.Namespace, text: object, value: Mapping[str, Any]) -> None:
     """Print ``value`` with ``--json``, and otherwise ``text``, unless it is None."""
     if arguments.json:

@@ -64,6 +64,9 @@ class ConsoleLauncher:
         self._options += ["--faults"] * faults
         self._process: subprocess.Popen[bytes] | None = None
         self.url = url_of(listener, self._token)
+        variables = {"QUORATE_FAULTS_URL": f"{url_of(listener, '')}ui/faults", "QUORATE_FAULTS_TOKEN": self._token}
+        self.faults_api = {name: value for name, value in variables.items() if value and faults}
+        """The environment variables with which a test in any language reaches the rules over HTTP."""
 
     def poll(self, selector: selectors.BaseSelector, preexec: Callable[[], None]) -> None:
         """Wait for a connection on ``selector``, unless the console is running. Call this before each wait."""

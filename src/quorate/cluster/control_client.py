@@ -9,14 +9,16 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster.data_dir import CONTROL
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.faults import request_log
 from quorate.faults.request_log import LoggedRequest
+from quorate.faults.rule_text import never_fired
 
 _QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset", "requests", "clear_requests")
 _TIMEOUT = 30 * SECOND
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
+_POLL_INTERVAL = 10 * MILLISECOND
 
 
 class ClusterError(QuorateError):
@@ -25,12 +27,6 @@ class ClusterError(QuorateError):
 
 class SupervisorTimeoutError(ClusterError):
     """The supervisor exists, but did not respond."""
-
-
-def never_fired(rules: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return a message about the described rules that never fired, or None if all did."""
-    messages = [f"the rule `{row['service']} {row['rule']}` never fired" for row in rules if not row["fired"]]
-    return "; ".join(messages) or None
 
 
 class ControlClient:
@@ -100,6 +96,26 @@ class ControlClient:
         log = self.request("requests")
         logged = request_log.read(log["folder"], log["members"], log["since"])
         return [each for each in logged if service in (None, each.service) and each.time >= since]
+
+    def never_fired(self, rules: Iterable[Mapping[str, Any]]) -> str | None:
+        """Return a message about the described rules that never fired, or None if all did. Raises ClusterError."""
+        messages = [never_fired(row, self.requests(row["service"])) for row in rules if not row["fired"]]
+        return "\n".join(messages) or None
+
+    def wait_for_rule(self, id_: object, timeout: float) -> str | None:
+        """Wait until a rule has fired. Return the message of ``never_fired`` after ``timeout`` seconds.
+
+        Raises:
+            ClusterError: There is no such rule.
+        """
+        until = time.monotonic() + timeout
+        while True:
+            rule = next((row for row in self.request("rules") if str(row["id"]) == str(id_)), None)
+            if rule is None:
+                raise ClusterError(f"there is no rule {str(id_)[:40]}")
+            if rule["fired"] or not time.monotonic() < until:
+                return self.never_fired([rule])
+            time.sleep(_POLL_INTERVAL / SECOND)
 
     def remove_own_rules(self, only: int | None = None) -> list[dict[str, Any]]:
         """Remove ``own_rules``, or ``only`` one of them, and return their descriptions. Raises ClusterError."""

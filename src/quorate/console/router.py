@@ -34,8 +34,8 @@ _SECURITY: Final = (
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
-_RULES: Final = "faults/rules"
-_FAULT_METHODS: Final = {"faults": ("POST",), _RULES: ("POST", "DELETE")}
+_FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
+_FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
 _TIMEOUT: Final = 25 * SECOND
 _REQUESTS_MAX: Final = 32
 """The number of pages that may be loading, including those whose browser has left."""
@@ -139,10 +139,10 @@ class Console:
             pending.respond(error_response(500, "the console cannot show this page; its log has the reason"))
 
     async def _respond(self, request: Request, query: Query) -> Response:
-        if query.path == _RULES and self.sources.faults:
-            from quorate.console.views.faults import rules_api
+        if query.path in _FAULTS_API and self.sources.faults:
+            from quorate.console.views.faults import api
 
-            response = await rules_api(self.sources, request)
+            response = await api(self.sources, request, query)
             response.headers = _PRIVATE
             return response
         section = next((one for one in self._navigation if query.path in (*one.views, *one.forms)), None)

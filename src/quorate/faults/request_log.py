@@ -29,17 +29,21 @@ class LoggedRequest(NamedTuple):
     time: float
     """The time of its arrival, in seconds since the Unix epoch."""
     service: str
+    """The service, as rules name it."""
     member: str
+    """The member that received it, as ``service/number``."""
     pid: int
     """The process that sent it, or 0 if that is unknown."""
     client: str
     """The name that the client has given itself, if any."""
     operation: str
+    """The operation, as rules name it."""
     names: Mapping[str, Sequence[str]]
     """Its topics, paths or keys, by selector. At most 100 of each are kept, with at most 1,000 characters."""
     write: bool
+    """Whether it can change stored data."""
     outcome: str
-    """What the client got: "" for success, the name of an error, or "no response"."""
+    """The result that the client got: "" for success, the name of an error, or "no response"."""
     fault: str
     """The action of the rule that hit it, or ""."""
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from difflib import get_close_matches
 from importlib import import_module
@@ -36,6 +37,8 @@ class RuleBook:
         self._services = [name for name in SERVICES if name in running]
         self._last_id = 0
         self._rules: dict[int, Rule] = {}
+        self._added: dict[int, float] = {}
+        """The time at which each rule was added, in seconds since the Unix epoch."""
         self._ended: dict[int, int] = {}
         """The final number of faults of the rules that have ended, but are still listed."""
 
@@ -92,6 +95,7 @@ class RuleBook:
             raise UsageError(f"{rule.counter}: {error.strerror}") from None
         self._last_id = rule.id
         self._rules[rule.id] = rule
+        self._added[rule.id] = time.time()
         return self._describe(rule)
 
     def active(self, service: str) -> list[Rule]:
@@ -113,6 +117,9 @@ class RuleBook:
             "id": rule.id,
             "service": rule.service,
             "rule": " ".join(filter(None, words)),
+            "operation": rule.operation,
+            "patterns": rule.patterns,
+            "time": int(self._added[rule.id] * 1000),
             "fired": self._fired(rule),
             "active": rule.id not in self._ended and (not rule.times or matches < rule.skip + rule.times),
         }
@@ -137,7 +144,7 @@ class RuleBook:
         for rule in rules:
             self._end(rule)
             removed.append(self._describe(rule))
-            del self._rules[rule.id], self._ended[rule.id]
+            del self._rules[rule.id], self._added[rule.id], self._ended[rule.id]
         return removed
 
 

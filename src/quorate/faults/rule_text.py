@@ -1,13 +1,21 @@
-"""A rule as text that a user can paste: in Python, on the command line, and as the body of an HTTP request."""
+"""Rules as text for users: in forms that they can paste into a test, and in the message that one never fired."""
 
 import json
 import shlex
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from difflib import SequenceMatcher
+from fnmatch import fnmatchcase
+from typing import Any, Final, NamedTuple
+
+from quorate.common.text_table import printable
+from quorate.faults.request_log import LoggedRequest
 
 _FIXTURES: Final = {"consul": "registry", "redis": "redis_sentinel"}
 _POSITIONAL: Final = ("operation", "error", "ms")
 _DEFAULTS: Final = {"skip": 0, "times": 1, "ms": 0, "after_commit": False, "application": False}
+_REQUESTS_SHOWN: Final = 8
+_WIDTH: Final = 160
 
 
 class RuleText(NamedTuple):
@@ -23,14 +31,14 @@ class RuleText(NamedTuple):
 
 def render(fields: Mapping[str, object]) -> RuleText:
     """Return the texts for the fields of ``add_rule``, without defaults and the ``ancestor`` of one run."""
-    given = {
+    stated = {
         name: value
         for name, value in fields.items()
         if value not in (None, "", _DEFAULTS.get(name)) and name != "ancestor"
     }
-    service, action, operation = (str(given[name]) for name in ("service", "action", "operation"))
-    options = {name: value for name, value in given.items() if name not in ("service", "action", "operation")}
-    arguments = [_literal(given[name]) for name in _POSITIONAL if name in given]
+    service, action, operation = (str(stated[name]) for name in ("service", "action", "operation"))
+    options = {name: value for name, value in stated.items() if name not in ("service", "action", "operation")}
+    arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
     arguments += [f"{name}={_literal(value)}" for name, value in options.items() if name not in _POSITIONAL]
     words = ["quorate", "fault", "add", service, action, operation]
     for name, value in options.items():
@@ -39,9 +47,41 @@ def render(fields: Mapping[str, object]) -> RuleText:
     return RuleText(
         f"{_FIXTURES.get(service, service)}.faults.{action}({', '.join(arguments)})",
         shlex.join(words),
-        json.dumps(given),
+        json.dumps(stated),
     )
 
 
 def _literal(value: object) -> str:
     return json.dumps(value, ensure_ascii=False) if isinstance(value, str) and value.isprintable() else repr(value)
+
+
+def never_fired(rule: Mapping[str, Any], requests: Iterable[LoggedRequest]) -> str:
+    """Return the message for a rule as ``RuleBook`` describes it, with the requests that come nearest to matching."""
+    counts: Counter[str] = Counter()
+    distances: dict[str, tuple[bool, float]] = {}
+    for request in requests:
+        names = {**request.names, "client": [request.client]}
+        words = [request.operation, *(f"{name}={','.join(found)}" for name, found in names.items() if any(found))]
+        line = printable(" ".join(words))[:_WIDTH]
+        is_early = request.time * 1000 < rule["time"]
+        if note := "before the rule was added" if is_early else request.fault or request.outcome:
+            line += f" ({note})"
+        counts[line] += 1
+        if line not in distances:
+            likeness = sum(_likeness(pattern, names.get(name, ())) for name, pattern in rule["patterns"].items())
+            distances[line] = request.operation != rule["operation"], -likeness
+    message = printable(f"the rule `{rule['service']} {rule['rule']}` never fired. The application sent ")
+    if not counts:
+        return f"{message}no request to {rule['service']}."
+    lines = [f"{counts[line]:6} x {line}" for line in sorted(counts, key=distances.__getitem__)[:_REQUESTS_SHOWN]]
+    if len(counts) > len(lines):
+        lines.append(f"     and {len(counts) - len(lines)} more")
+    return "\n".join([f"{message}these requests, the nearest first:", *lines])
+
+
+def _likeness(pattern: str, names: Iterable[str]) -> float:
+    """Return 1 if the pattern matches one of the names, and otherwise its greatest similarity to one, from 0 up."""
+    ratios = (
+        fnmatchcase(name, pattern) or SequenceMatcher(None, pattern[:_WIDTH], name[:_WIDTH]).ratio() for name in names
+    )
+    return max(ratios, default=0)

@@ -11,6 +11,7 @@ empty, healthy ensemble.
 """
 
 from quorate.cluster.control_client import ClusterError
+from quorate.faults.request_log import LoggedRequest
 from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
 from quorate.testing.consul import RegistryService
@@ -33,6 +34,7 @@ __all__ = [
     "KafkaService",
     "Kv",
     "KvService",
+    "LoggedRequest",
     "Member",
     "Partition",
     "Record",

@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal
 
-from quorate.cluster.control_client import ClusterError, never_fired
+from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.table import ADMIN
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
@@ -183,7 +183,7 @@ class Cluster:
             return None
         control = self._parts.control
         failures, control.unreported = control.unreported, []
-        return "; ".join(filter(None, [*failures, never_fired(control.remove_own_rules())])) or None
+        return "\n".join(filter(None, [*failures, control.never_fired(control.remove_own_rules())])) or None
 
     def logs(self) -> dict[str, Path]:
         """Return the path of each member's log, by member name."""

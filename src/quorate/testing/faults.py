@@ -3,7 +3,7 @@
 from types import TracebackType
 from typing import Self, TypedDict, Unpack
 
-from quorate.cluster.control_client import ControlClient, never_fired
+from quorate.cluster.control_client import ControlClient
 
 
 class Selection(TypedDict, total=False):
@@ -11,12 +11,20 @@ class Selection(TypedDict, total=False):
 
     topic: str
     """A Kafka topic."""
+    partition: int | str
+    """A partition of a Kafka topic."""
     group: str
     """A Kafka consumer group."""
     path: str
     """The path of a znode, or of an HTTP request without its query."""
     key: str
-    """A key of Consul or of the store."""
+    """A key of Consul, of Redis or of the store."""
+    query: str
+    """A name in the query of an HTTP request, such as ``cas`` or ``acquire``."""
+    client: str
+    """Kafka's client id, the name of a client of Redis or of the store, or HTTP's User-Agent."""
+    application: bool
+    """Whether the requests of Quorate's helpers, such as ``kafka.produce``, are ignored. The default is False."""
     skip: int
     """The number of matching requests that pass first. The default is 0."""
     times: int
@@ -37,10 +45,15 @@ class FaultRule:
         """The number of requests that have got the fault."""
         return next((int(row["fired"]) for row in self._control.request("rules") if row["id"] == self._id), self._fired)
 
+    def wait(self, timeout: float = 60.0) -> None:
+        """Return once the rule has fired. Raises AssertionError if it has not after ``timeout`` seconds."""
+        if not self.fired and (failure := self._control.wait_for_rule(self._id, timeout)):
+            raise AssertionError(failure)
+
     def _end(self) -> str | None:
         removed = self._control.remove_own_rules(self._id)
         self._fired += sum(row["fired"] for row in removed)
-        return never_fired(removed)
+        return self._control.never_fired(removed)
 
     def remove(self) -> None:
         """End the rule. Raises AssertionError if it never fired."""
@@ -100,6 +113,32 @@ class RequestFaults:
             **selection: See ``Selection``.
         """
         return self._add("delay", operation, ms=ms, **selection)
+
+    def delay_response(self, operation: str, ms: int, **selection: Unpack[Selection]) -> FaultRule:
+        """Execute the request, and hold its response and later ones, at most until the rule or the connection ends.
+
+        Args:
+            operation: The operation, such as ``EndTxn``.
+            ms: The delay in milliseconds.
+            **selection: See ``Selection``.
+        """
+        return self._add("delay_response", operation, ms=ms, **selection)
+
+    def kill_client(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:
+        """Kill the process that sent the request with SIGKILL, and end its sessions and group memberships.
+
+        Only the requests of the test's child processes and their descendants match, so the test itself survives.
+
+        Args:
+            operation: The operation, such as ``OffsetCommit``.
+            after_commit: Whether the request is executed, and the process dies before it gets the response.
+            **selection: See ``Selection``.
+        """
+        return self._add("kill_client", operation, after_commit=after_commit, **selection)
+
+    def expire(self, operation: str, **selection: Unpack[Selection]) -> FaultRule:
+        """End the sender's ZooKeeper or Consul session, or its Kafka group membership, just before the request."""
+        return self._add("expire", operation, **selection)
 
     def crash(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:
         """Kill the member that gets the request. It restarts by itself.

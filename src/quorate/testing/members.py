@@ -10,6 +10,7 @@ from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
+from quorate.faults.request_log import LoggedRequest
 from quorate.runtime.process.sd_notify import PROXY
 from quorate.runtime.tls.context import client_context
 from quorate.testing.blocking_client import TIMEOUT, BlockingClient
@@ -143,6 +144,8 @@ class Service:
     """The other services that must run with it."""
     leader_roles: ClassVar[tuple[str, ...]] = ("leader", "standalone")
     """The roles that ``quorate status`` shows for the leader."""
+    _faults_service: ClassVar[str] = ""
+    """The service of ``faults`` and ``requests``, if it is another one."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -251,6 +254,15 @@ class Service:
         """
         self._control.request("advance", service=self.name, seconds=seconds)
 
+    @property
+    def faults(self) -> RequestFaults:
+        """The faults for single requests."""
+        return RequestFaults(self._control, self._faults_service or self.name)
+
+    def requests(self) -> list[LoggedRequest]:
+        """Return the application's latest requests since the last ``reset``, oldest first, without their values."""
+        return self._control.requests(self._faults_service or self.name)
+
     def env(self) -> dict[str, str]:
         """Return the environment variables with which another process can connect."""
         raise NotImplementedError
@@ -280,8 +292,3 @@ class HostsService(Service):
     def hosts(self) -> str:
         """The client addresses, as ``host:port,host:port,…``."""
         return ",".join(self.addresses)
-
-    @property
-    def faults(self) -> RequestFaults:
-        """The faults for single requests."""
-        return RequestFaults(self._control, self.name)

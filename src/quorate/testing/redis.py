@@ -15,7 +15,6 @@ from quorate.faults import HELPER
 from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.sentinel import SentinelInspector
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.faults import RequestFaults
 from quorate.testing.members import Member, Service, wait_for
 
 _QUERY_TIMEOUT: Final = 1 * SECOND
@@ -28,11 +27,6 @@ _MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num
 
 class _RespService(Service):
     _greeting: ClassVar[Sequence[tuple[str, ...]]] = ()
-
-    @property
-    def faults(self) -> RequestFaults:
-        """The faults for single commands to the Redis servers. Requests to the sentinels get none."""
-        return RequestFaults(self._control, "redis")
 
     @property
     def hosts(self) -> list[tuple[str, int]]:
@@ -92,10 +86,14 @@ class RedisService(_RespService):
 
 
 class SentinelService(_RespService):
-    """The sentinels, and the Redis servers that they monitor under the name ``master_name``."""
+    """The sentinels, and the Redis servers that they monitor under the name ``master_name``.
+
+    ``faults`` and ``requests`` are those of the Redis servers.
+    """
 
     name = "sentinel"
     needs = ("redis",)
+    _faults_service = "redis"
 
     @property
     def master_name(self) -> str:

@@ -114,8 +114,40 @@ def test_parallel_runs_have_their_own_topics_and_settings(start: Start) -> None:
 def test_a_rule_that_never_fired_fails_a_command_that_succeeds(start: Start, ending: str, status: int) -> None:
     script = f'"$@" fault add zookeeper error create --error NoAuth && {ending} 2>/dev/null'
     found, out, err = start(*SMALL, "sh", "-c", script, "sh", *QUORATE).ended()
-    message = "quorate: the rule `zookeeper error NO_AUTH create times=1` never fired\n"
+    message = "quorate: the rule `zookeeper error NO_AUTH create times=1` never fired. "
+    message += "The application sent no request to zookeeper.\n"
     assert (found, out, err) == (status, "1\n", message * (status == 1))
+
+
+HTTP_CLIENT = """
+import json, os, urllib.error, urllib.request
+
+def send(method, url, body=None, **headers):
+    request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)
+    try:
+        response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120)
+    except urllib.error.HTTPError as error:
+        response = error
+    return response.status, response.read().decode()
+
+faults, key = os.environ["QUORATE_FAULTS_URL"], os.environ["CONSUL_HTTP_ADDR"] + "/v1/kv/a"
+rule = {"service": "consul", "action": "error", "operation": "GET", "key": "a", "error": 503}
+assert send("POST", f"{faults}/rules", rule, Origin="http://other.example")[0] == 403
+assert send("POST", f"{faults}/rules", rule)[0] == 201
+assert send("GET", f"{key}b")[0] == 404
+status, text = send("GET", f"{faults}/wait?id=1&timeout=0")
+assert status == 409 and "1 x GET path=/v1/kv/ab" in text, text
+assert send("GET", key)[0] == 503
+assert send("GET", f"{faults}/wait?id=1")[0] == 200
+assert send("GET", f"{faults}/wait?id=2")[0] == send("GET", f"{faults}/wait")[0] == 400
+assert send("GET", f"{faults}/requests?service=kafak")[0] == 400
+assert [request["fault"] for request in json.loads(send("GET", f"{faults}/requests")[1])] == ["", "error"]
+"""
+
+
+def test_a_command_uses_rules_over_http(start: Start) -> None:
+    run = start("--services", "consul", "--nodes", "1", "--", sys.executable, "-c", HTTP_CLIENT)
+    assert run.ended() == (0, "", "")
 
 
 def test_variables_follow_the_bind_address(start: Start) -> None:

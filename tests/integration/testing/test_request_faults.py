@@ -1,6 +1,7 @@
 """Faults per request, through the fixtures, ``quorate fault`` and HTTP."""
 
 import json
+import shlex
 import shutil
 import socket
 import subprocess
@@ -22,6 +23,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
+from quorate.faults.rule_text import render
 from quorate.kafka.protocol import Api, encode_request
 from quorate.testing import Cluster, ClusterError, Kafka
 from quorate.testing.faults import FaultRule
@@ -371,6 +373,51 @@ def test_command(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert fault(f"remove {number}") == fault("add zookeeper drop-request delete") == 0
     assert fault("remove") == 1
     assert "`zookeeper drop_request delete times=1` never fired" in capsys.readouterr().err
+
+
+def test_a_rule_that_never_fired_shows_the_nearest_requests(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def send(method: str, key: str) -> None:
+        url = f"http://{cluster.registry.consul}/v1/kv/{key}"
+        httpx.request(method, url, headers={"User-Agent": "shop"}, timeout=TIMEOUT_S)
+
+    cluster.registry.reset()
+    rule = cluster.registry.faults.drop_request("PUT", key="order")
+    for method, key in (("DELETE", "order"), ("PUT", "bill"), ("PUT", "orders"), ("PUT", "orders")):
+        send(method, key)
+    with pytest.raises(AssertionError, match="never fired") as failure:
+        rule.wait(timeout=0)
+    assert [line.strip() for line in str(failure.value).splitlines()[1:]] == [
+        "2 x PUT path=/v1/kv/orders key=orders client=shop",
+        "1 x PUT path=/v1/kv/bill key=bill client=shop",
+        "1 x DELETE path=/v1/kv/order key=order client=shop",
+    ]
+    assert main(["fault", "--data-dir", cluster.data_dir, "requests", "consul"]) == 0
+    assert capsys.readouterr().out.splitlines() == [str(request) for request in cluster.registry.requests()]
+    with pytest.raises(httpx.TransportError):
+        send("PUT", "order")
+    rule.wait()
+    rule.remove()
+    rule.wait()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"action": "error", "operation": "Produce", "error": "NOT_CONTROLLER", "after_commit": True, "partition": 0},
+        {"action": "delay_response", "operation": "Produce", "ms": 5, "topic": "-a' \"[*]\\", "application": True},
+        {"action": "expire", "operation": "OffsetCommit", "client": "a b", "skip": 1, "times": 0, "error": ""},
+    ],
+)
+def test_the_printed_forms_add_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
+    control, text = cluster._running().control, render({"service": "kafka", **fields})
+    control.request("add_rule", service="kafka", **fields)
+    control.request("add_rule", **json.loads(text.json))
+    eval(text.python, {"kafka": cluster.kafka})
+    assert main(["fault", "--data-dir", cluster.data_dir, *shlex.split(text.command)[2:]]) == 0
+    first, *others = (rule["rule"] for rule in control.request("remove_rules"))
+    assert others == [first] * 3
 
 
 def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:

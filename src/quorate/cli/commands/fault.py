@@ -11,7 +11,6 @@ from contextlib import closing
 
 from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
-from quorate.cluster.control_client import ClusterError, never_fired
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.testing.kafka import KafkaService
@@ -68,6 +67,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     _add_rule_arguments(faults.add_parser("add", help="add a rule for single requests (needs `quorate up --faults`)"))
     output.add_argument(faults.add_parser("rules", help="list the rules, and how often each has fired"))
+    wait = faults.add_parser("wait", help="wait until a rule has fired")
+    wait.add_argument("id", metavar="ID", type=int, help="the number that `add` printed")
+    wait.add_argument("--timeout", metavar="SECONDS", type=float, default=60, help="fail after this time (default: 60)")
+    requests = faults.add_parser("requests", help="list the application's requests (needs `quorate up --faults`)")
+    requests.add_argument("service", metavar="SERVICE", nargs="?", choices=SERVICES, help="%(choices)s (default: all)")
+    output.add_argument(requests)
     remove = faults.add_parser("remove", help="remove rules, and fail if one of them never fired")
     remove.add_argument("id", metavar="ID", nargs="?", type=int, help="the number that `add` printed (default: all)")
     faults.add_parser("heal", help="end all cuts, delays and rules")
@@ -77,14 +82,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _add_rule_arguments(add: argparse.ArgumentParser) -> None:
     add.add_argument("service", metavar="SERVICE", help=", ".join(SERVICES))
     add.add_argument("action", metavar="ACTION", help=", ".join(ACTIONS))
-    add.add_argument("operation", metavar="OPERATION", help="such as Produce, create, PUT or write")
+    add.add_argument("operation", metavar="OPERATION", help="such as Produce, create, PUT, INCRBY or write")
     for name in SELECTORS:
         add.add_argument(f"--{name}", metavar="PATTERN", help=f"only requests with such a {name}")
     add.add_argument("--skip", metavar="N", type=int, help="let N matching requests pass first")
     add.add_argument("--times", metavar="N", type=int, help="the number of faults, or 0 for no limit (default: 1)")
     add.add_argument("--error", metavar="NAME", help="the protocol's error or the HTTP status, for the action error")
-    add.add_argument("--ms", metavar="MILLISECONDS", type=int, help="the duration, for the action delay")
-    add.add_argument("--after-commit", action="store_true", help="execute the request before the error or crash")
+    add.add_argument("--ms", metavar="MILLISECONDS", type=int, help="the duration, for delay and delay_response")
+    add.add_argument("--after-commit", action="store_true", help="execute the request before the error, crash or kill")
+    add.add_argument("--application", action="store_true", help="ignore the requests of Quorate's commands and helpers")
+    add.add_argument(
+        "--ancestor", metavar="PID", type=int, help="for kill_client: kill only descendants of this process"
+    )
 
 
 def _session(text: str) -> int:
@@ -100,8 +109,13 @@ def _password(text: str) -> bytes:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the action, and return 0. Raises UsageError or ClusterError."""
+    """Run the action, and return 0, or 1 if a rule never fired. Raises UsageError or ClusterError."""
     with closing(ServiceSet(discovery.find(arguments.data_dir).data_dir)) as parts:
+        control = parts.control
+        if arguments.fault == "wait":
+            return output.print_failure(control.wait_for_rule(arguments.id, arguments.timeout))
+        if arguments.fault == "remove":
+            return output.print_failure(control.never_fired(control.request("remove_rules", id=arguments.id)))
         _inject(parts, arguments)
     return 0
 
@@ -119,9 +133,9 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
         output.print_rows(
             arguments.json, columns, [[row[name] for name in columns] for row in platform.request("rules")]
         )
-    elif fault == "remove":
-        if failure := never_fired(platform.request("remove_rules", id=arguments.id)):
-            raise ClusterError(failure)
+    elif fault == "requests":
+        for request in platform.requests(arguments.service):
+            output.print_result(arguments, request, {**request._asdict(), "time": output.milliseconds(request.time)})
     elif fault == "reset":
         parts.reset(arguments.service)
     elif fault == "expire":

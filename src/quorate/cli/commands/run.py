@@ -20,9 +20,9 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from quorate.cli import interrupts, logs, up_options
+from quorate.cli import interrupts, logs, output, up_options
 from quorate.cluster import discovery
-from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
+from quorate.cluster.control_client import ControlClient
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
 from quorate.inspection.errors import AlreadyExistsError
@@ -37,7 +37,7 @@ _SIGNALLED: Final = 128
 _KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 _FORWARDED: Final = (*_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,8})(?::([1-9]))?)?", re.ASCII)
-_OTHER_SERVERS: Final = re.compile(r"QUORATE_(KAFKA|ZOOKEEPER|KV|HTTP|CACERT|CERT|CERT_KEY)")
+_OTHER_SERVERS: Final = re.compile(r"QUORATE_(KAFKA|ZOOKEEPER|KV|HTTP|CACERT|CERT|CERT_KEY|FAULTS_URL|FAULTS_TOKEN)")
 """The variables that would direct Quorate's commands to other servers than those of ``QUORATE_DATA_DIR``."""
 
 
@@ -104,10 +104,7 @@ def run(arguments: argparse.Namespace) -> int:
         except (QuorateError, OSError) as error:
             report(str(error))
             return NO_CLUSTER
-        status = _execute(words, environment, signals, mask)
-        if status == 0:
-            _check_rules(supervisor.data_dir)
-        return status
+        return _execute(words, environment, signals, mask) or _check_rules(supervisor.data_dir)
 
 
 def command(arguments: argparse.Namespace, name: str) -> list[str]:
@@ -124,16 +121,17 @@ def command(arguments: argparse.Namespace, name: str) -> list[str]:
 def start(arguments: argparse.Namespace, names: Collection[str], data_dir: str | None) -> SupervisorProcess:
     """Start the cluster that the options describe."""
     options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
+    options.append("--console-port=0")
     # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
     return SupervisorProcess(names, options, data_dir, own_group=True)
 
 
-def _check_rules(data_dir: str) -> None:
-    """Raise ClusterError if a fault rule never fired, because a test has then passed without its fault."""
+def _check_rules(data_dir: str) -> int:
+    """Return 1 if a fault rule never fired, because a test has then passed without its fault, and otherwise 0."""
     # The command may have stopped the cluster with `quorate down`.
     with suppress(UsageError), closing(ControlClient(data_dir)) as control:
-        if failure := never_fired(control.request("rules")):
-            raise ClusterError(failure)
+        return output.print_failure(control.never_fired(control.request("rules")))
+    return 0
 
 
 def services(arguments: argparse.Namespace) -> Collection[str]:
@@ -179,6 +177,7 @@ def prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic], warn: Calla
                 warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
         for service in parts.all():
             environment |= service.env()
+        environment |= parts.control.request("describe")["faults_api"]
     return environment | {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
 
 

@@ -190,7 +190,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
         control=os.path.join(folder.path, CONTROL),
         network=arguments.faults,
         parent=arguments.with_parent,
-        description=description,
+        description={**description, "faults_api": console.faults_api if console else {}},
         console=console,
         repeat_table=sys.stderr.isatty() and not arguments.detach,
         ready_seconds=arguments.timeout or (_DETACH_TIMEOUT / SECOND if arguments.detach else math.inf),

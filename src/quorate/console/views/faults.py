@@ -3,12 +3,14 @@
 import asyncio
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from functools import partial
+from importlib import import_module
 from itertools import pairwise
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
-from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
+from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
@@ -20,8 +22,12 @@ from quorate.faults import ACTIONS, FIELDS, SERVICES
 from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
 
+Result = TypeVar("Result")
+
 _FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule", "remove_rules")
 _WINDOW: Final = 1 * MINUTE
+_WAIT_MAX: Final = 25 * SECOND
+"""The longest wait for a rule over HTTP. The console ends when no request has arrived for 30 s."""
 _EVENTS_SHOWN: Final = 40
 _AFTERMATH: Final = 1 * MINUTE
 """A later change of role is not attributed to the fault."""
@@ -37,11 +43,14 @@ class RoleSpan(NamedTuple):
 
 async def supervised(sources: Sources, command: str, /, **details: object) -> Any:
     """Send a command to the supervisor. Raises ClusterError, or NotFoundError if there is no supervisor."""
+    return await _with_control(sources, lambda control: control.request(command, **details))
 
-    def request() -> Any:
+
+async def _with_control(sources: Sources, use: Callable[[ControlClient], Result]) -> Result:
+    def request() -> Result:
         try:
             with closing(ControlClient(sources.data_dir)) as control:
-                return control.request(command, **details)
+                return use(control)
         except UsageError as error:
             raise ClusterError(str(error)) from None
 
@@ -87,23 +96,39 @@ def _control_writer(sources: Sources, form: Query) -> None:
         sources.jobs[kind.source] = Writer(kind, mode, require(sources.connect))
 
 
-async def rules_api(sources: Sources, request: Request) -> Response:
-    """List (GET), add (POST) or remove (DELETE) rules as JSON. Removing one that never fired gives status 409."""
+async def api(sources: Sources, request: Request, query: Query) -> Response:
+    """Serve the rules and the request log as JSON (docs/testing.md). A rule that never fired gives status 409."""
     try:
-        if request.method == "GET":
-            return json_response(await supervised(sources, "rules"))
-        if request.method == "DELETE":
-            removed = await supervised(sources, "remove_rules", id=request.argument("id"))
-            failure = never_fired(removed)
-            return json_response({"error": failure}, 409) if failure else json_response(removed)
+        return await _with_control(sources, partial(_serve_api, request, query))
+    except ClusterError as error:
+        return json_response({"error": str(error)}, 400)
+    except (ValueError, RecursionError) as error:
+        return json_response({"error": f"the body is not a rule in JSON: {error}"}, 400)
+
+
+def _serve_api(request: Request, query: Query, control: ControlClient) -> Response:
+    if query.path == "faults/requests":
+        if (service := query.text("service")) not in ("", *SERVICES):
+            raise UsageError(f"the service is {service[:40]!r}, expected one of {', '.join(SERVICES)}")
+        logged = control.requests(service or None)
+        return json_response([{**one._asdict(), "time": round(one.time * 1000)} for one in logged])
+    if request.method == "POST":
         fields = json.loads(request.body)
         if not isinstance(fields, dict) or fields.keys() - set(FIELDS):
             raise ValueError(f"expected an object with some of the fields {', '.join(FIELDS)}")
-        return json_response(await supervised(sources, "add_rule", **fields), 201)
-    except (ValueError, RecursionError) as error:
-        return json_response({"error": f"the body is not a rule in JSON: {error}"}, 400)
-    except ClusterError as error:
-        return json_response({"error": str(error)}, 400)
+        return json_response(control.request("add_rule", **fields), 201)
+    if request.method == "DELETE":
+        rules = control.request("remove_rules", id=request.argument("id"))
+        failure = control.never_fired(rules)
+    elif query.path == "faults/wait":
+        timeout, longest = query.number("timeout"), _WAIT_MAX / SECOND
+        if timeout is not None and timeout > longest:
+            raise UsageError(f"the timeout is {timeout}, expected at most {longest:g} seconds")
+        failure = control.wait_for_rule(query.required("id"), longest if timeout is None else timeout)
+        rules = [rule for rule in control.request("rules") if str(rule["id"]) == query.text("id")]
+    else:
+        rules, failure = control.request("rules"), None
+    return json_response({"error": failure}, 409) if failure else json_response(rules)
 
 
 async def faults(sources: Sources, query: Query) -> Context:
@@ -127,7 +152,7 @@ async def faults(sources: Sources, query: Query) -> Context:
         "service": service,
         "members": members,
         "partitioned": any(member["cut"] or member["lost"] for member in everyone),
-        "has_rules": service in SERVICES and members[0]["can_cut"],
+        "selectors": import_module(f"quorate.faults.protocols.{service}").SELECTORS if service in SERVICES else (),
         "actions": ACTIONS,
         "rules": [rule for rule in rules if rule["service"] == service],
         "window": window,
