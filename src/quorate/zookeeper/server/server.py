@@ -211,6 +211,7 @@ class Server(ConnectionServer):
         self._closed_sessions = ClosedSessions()
         self._core = None
         self._preparer = None
+        self._unchecked = []
         self.tracker = None
         self._touched = LearnerSessions()
         self._syncs.clear()

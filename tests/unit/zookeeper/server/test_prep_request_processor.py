@@ -552,6 +552,10 @@ def test_many_containers_are_removed_in_steps_unless_they_are_used_meanwhile() -
     for node in leader.tree.nodes.values():
         node.cversion = 0
     assert [server.reap_containers(0) for _ in range(2)] == [True, False], "those that stay are checked in steps too"
+    assert server.reap_containers(0)
+    server.stop_serving()
+    server.lead(core, True, NO_RECONFIG)
+    assert [server.reap_containers(0) for _ in range(2)] == [True, False], "a new leader checks all of them"
 
 
 def test_transactions_above_the_limit_are_refused_before_they_are_logged() -> None:
