@@ -75,3 +75,26 @@ def test_an_idle_watch_can_always_resume_while_large_values_are_overwritten() ->
         assert notified[-1] >= store.compacted
         watches.progress(store, LIMIT)
     assert len(notified) < 50
+
+
+@pytest.mark.parametrize("batch", [1, 20, 300])
+def test_an_idle_watch_can_always_resume_after_a_large_deletion(batch: int) -> None:
+    def deliver(revision: int, changes: Sequence[StoredItem]) -> bool:
+        notified.append(revision)
+        return True
+
+    store, watches, notified = MvccStore(), Watches(), [0]
+    watches.add(store, Watch(b"quiet", b"quiet\0", 0, deliver, print))
+    write(store, b"large", bytes(2 * LIMIT))
+    for _ in range(500):
+        write(store, b"a", b"")
+    write(store, b"large", None)
+    for turn in range(40):
+        due = compaction_due(store, 10_000, LIMIT)
+        watches.progress(store, LIMIT)
+        store.compact(due)
+        assert notified[-1] >= store.compacted
+        for _ in range(batch if turn % 10 == 9 or batch == 1 else 0):
+            write(store, b"a", b"")
+    assert store.history_bytes < LIMIT
+    assert len(notified) < 20

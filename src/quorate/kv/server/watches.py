@@ -18,10 +18,8 @@ from quorate.kv.store.mvcc import MvccStore
 
 PROGRESS = 1000
 """An idle watch gets a progress notification after this many revisions, to resume from after a reconnect."""
-_PROGRESS_SHARE = 4
-"""It also gets one when the history has grown by its size limit divided by this, because large values shorten it."""
 _PROGRESS_CHECK = 100
-"""The number of revisions between two searches for idle watches."""
+"""The maximum number of revisions between two searches for idle watches."""
 CATCH_UP_ITEMS = 1000
 CATCH_UP_BYTES = 1 << 20
 """A watch catches up in chunks of about this many changes, matching or not, or bytes. A revision is never split."""
@@ -72,9 +70,8 @@ class Watches:
         self._queue: OrderedDict[Watch, None] = OrderedDict()
         """The watches that wait for their next chunk."""
         self._budget = TURN_ITEMS
-        self._progress_checked = 0
-        self._history_bytes = 0
-        """The smallest size of the history since all idle watches were notified."""
+        self._progress_checked = -PROGRESS
+        """The latest search for idle watches notified those that were at or before this revision."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -175,16 +172,16 @@ class Watches:
 
     def progress(self, store: MvccStore, history_limit: int) -> None:
         """Notify idle watches before a compaction passes them. ``history_limit`` is the history's limit in bytes."""
-        revision, size = store.revision, store.history_bytes
-        if size - self._history_bytes >= history_limit // _PROGRESS_SHARE:
-            self._history_bytes, idle = size, 1
-        else:
-            self._history_bytes, idle = min(self._history_bytes, size), PROGRESS
-            if revision - self._progress_checked < _PROGRESS_CHECK:
-                return
-        self._progress_checked = revision
+        revision, idle = store.revision, PROGRESS
+        if store.history_bytes > history_limit // 2:
+            # The older half of the revisions may be compacted soon, so all watches must stay in the newer one.
+            idle = min(idle, (revision - store.compacted) // 4 + 1)
+        horizon = revision - idle
+        if horizon - self._progress_checked < min(_PROGRESS_CHECK, (idle + 1) // 2):
+            return
+        self._progress_checked = horizon
         for watch in list(self._all):
-            if not watch.behind and revision - watch.after >= idle:
+            if not watch.behind and watch.after <= horizon:
                 self._deliver(watch, revision, ())
 
     def _deliver(self, watch: Watch, revision: int, changes: Sequence[StoredItem]) -> None:
