@@ -162,6 +162,22 @@ def test_a_list_starts_again_if_its_revision_is_compacted(
             kv.list(timeout=0.05)
 
 
+def test_a_new_watch_starts_later_if_its_revision_is_compacted(
+    cluster: KvService, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def page_and_write(*arguments: Any, **options: Any) -> Page:
+        found = await page(*arguments, **options)
+        other.put(key := keys.pop(), b"")
+        if key == "unrelated":
+            other.compact(found.revision + 1)
+        return found
+
+    page, keys = kv._inner._requests.page, ["watched", "unrelated"]
+    monkeypatch.setattr(kv._inner._requests, "page", page_and_write)
+    with store_client(cluster) as other:
+        assert next(kv.watch(key="watched")).key == "watched"
+
+
 def test_manual_compaction(cluster: KvService, kv: Client) -> None:
     kv.put("k", b"1")
     kv.put("k", b"2")

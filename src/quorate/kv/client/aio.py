@@ -502,12 +502,20 @@ class Client:
         else:
             first, last = _range(prefix, start, end)
         await self._router.ready(*self._deadline(None))
-        if after is None:
-            deadline, seconds = self._deadline(None)
-            after = (await self._requests.page(first, first + b"\0", deadline, seconds, limit=1)).revision
+        restart_until = self._deadline(None)[0] if after is None else 0.0
         while True:
+            if after is None:
+                deadline, seconds = self._deadline(None)
+                after = (await self._requests.page(first, first + b"\0", deadline, seconds, limit=1)).revision
             events: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
-            opened = await self._open_watch(after, first, last, events)
+            try:
+                opened = await self._open_watch(after, first, last, events)
+            except CompactedError:
+                if asyncio.get_running_loop().time() >= restart_until:
+                    raise
+                after = None
+                continue
+            restart_until = 0.0
             if opened is None:
                 continue
             channel, id_ = opened
