@@ -57,7 +57,7 @@ class Child:
         self.address = address
         self.page = page
         self.command = command
-        self.front: list[str] = []
+        self.proxy: list[str] = []
         """For an external program: the command of a process that holds its port and applies the fault rules."""
         self.log = log
         self.role_probe = role_probe

@@ -26,7 +26,7 @@ SHARED_DESCRIPTORS: set[int] = set()
 """The descriptors that stay open in all forked descendants of this process."""
 _SERVERS = {
     "up": (),
-    "redis": ("faults.redis_front", "faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
+    "redis": ("faults.redis_proxy", "faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),
@@ -46,7 +46,7 @@ _SERVERS = {
     ),
 }
 """The programs that are forked, and the modules that each imports while it starts. All but ``redis`` are commands."""
-_REDIS_FRONT = [sys.executable, "-m", "quorate.faults.redis_front"]
+_REDIS_PROXY = [sys.executable, "-m", "quorate.faults.redis_proxy"]
 _CODECS = ("encodings.idna", "encodings.utf_8_sig")
 _SIGNALS = signal.valid_signals()
 
@@ -84,7 +84,7 @@ def launch(
         group: The process group that it joins. By default it has its own, so that only the supervisor gets Ctrl-C.
     """
     program, arguments = list(command[: len(QUORATE)]), command[len(QUORATE) :]
-    server = arguments[0] if program == QUORATE else "redis" if program == _REDIS_FRONT else ""
+    server = arguments[0] if program == QUORATE else "redis" if program == _REDIS_PROXY else ""
     if server not in _SERVERS or not preload(server):
         return subprocess.Popen(
             command,
@@ -181,29 +181,29 @@ def _flush() -> None:
             stream.flush()
 
 
-class Fronted:
+class Proxied:
     """An external server and the process that holds its port, as one ``Process``. If either ends, both do."""
 
-    def __init__(self, server: Process, front: Process) -> None:
+    def __init__(self, server: Process, proxy: Process) -> None:
         self.pid = server.pid
-        self._server, self._front = server, front
+        self._server, self._proxy = server, proxy
 
     def poll(self) -> int | None:
-        if self._server.poll() is None and self._front.poll() is None:
+        if self._server.poll() is None and self._proxy.poll() is None:
             return None
         self._server.send_signal(signal.SIGKILL)
         return self.wait()
 
     def wait(self) -> int:
         status = self._server.wait()
-        self._front.send_signal(signal.SIGKILL)
-        self._front.wait()
+        self._proxy.send_signal(signal.SIGKILL)
+        self._proxy.wait()
         return status
 
     def send_signal(self, number: int, /) -> None:
         # A server that shuts down still needs its connections, to update its replicas.
         if number != signal.SIGTERM:
-            self._front.send_signal(number)
+            self._proxy.send_signal(number)
         self._server.send_signal(number)
 
 

@@ -23,7 +23,7 @@ from contextlib import nullcontext
 from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
 from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.control import ControlServer
-from quorate.cluster.launcher import Fronted, Process, launch
+from quorate.cluster.launcher import Process, Proxied, launch
 from quorate.cluster.status import Prober
 from quorate.common.settings import JAVA_OPTIONS
 from quorate.common.text_table import table
@@ -300,14 +300,14 @@ class Supervisor:
         _drain(listener)
         # The caller's Java options are meant for its own programs, and must not reconfigure the members.
         environment = {name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS}
-        if not child.front:
+        if not child.proxy:
             environment |= {SOCKET: path, WATCHDOG: str(SILENT_AFTER // MICROSECOND)}
         child.reported_role = STARTING
         child.served = False
         child.probe_at = 0.0
         inherited = [self._lock]
         theirs: socket.socket | None = None
-        if self._control is not None and self._network and (child.ours or child.front):
+        if self._control is not None and self._network and (child.ours or child.proxy):
             theirs, state = self._control.open_fault_channel(child)
             environment[FAULTS] = f"{theirs.fileno()} {state.decode()}"
             inherited.append(theirs.fileno())
@@ -315,9 +315,9 @@ class Supervisor:
             output = log.fileno(), log.fileno()
             try:
                 child.process = launch(child.name, child.command, output, environment, inherited, self._preexec)
-                if child.front:
-                    front = launch(f"{child.name} front", child.front, output, environment, inherited, self._preexec)
-                    child.process = Fronted(child.process, front)
+                if child.proxy:
+                    proxy = launch(f"{child.name} proxy", child.proxy, output, environment, inherited, self._preexec)
+                    child.process = Proxied(child.process, proxy)
             except OSError as error:
                 raise QuorateError(f"{child.name} cannot be started: {error.strerror}") from None
         self._set_role(child, STARTING)

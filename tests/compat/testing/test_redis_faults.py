@@ -118,7 +118,7 @@ def test_inline_commands_and_a_connection_that_is_no_longer_followed(cluster: Cl
 
 def test_keys_and_writes_agree_with_the_server(cluster: Cluster) -> None:
     with redis.Redis(*cluster.redis.hosts[0], protocol=2, decode_responses=True) as server:
-        described = {name.upper(): row for name, row in server.command().items()}  # type: ignore[no-untyped-call]
+        described = {name.upper(): row for name, row in server.command().items()}
     for name in OPERATIONS.keys() & described.keys():
         row, arguments = described[name], [name, *"abcdef"]
         request = RedisAdapter().parse(command(*arguments))
@@ -141,4 +141,4 @@ def test_the_port_follows_its_server(cluster: Cluster) -> None:
         assert server.info("server")["process_id"] == pid
         with cluster.redis.faults.crash("GET"), pytest.raises(redis.ConnectionError):
             server.get("key")
-    wait_until(lambda: replica.pid != pid, TIMEOUT_S, "the server has died with its front")
+    wait_until(lambda: replica.pid != pid, TIMEOUT_S, "the server has died with its proxy")

@@ -227,7 +227,7 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
         children[service.name] = [_child(folder, service, number, log_level, program) for number in numbers]
         for number, child in enumerate(children[service.name], 1):
             child.prepare = partial(up_format.prepare, folder, service.name, number)
-            child.front = service.front(folder.layout(service.name, number, service_names))
+            child.proxy = service.proxy(folder.layout(service.name, number, service_names))
     # A replica or a sentinel that finds a Redis server absent tries again only a second later.
     servers = children.get("redis", [])
     for child in servers[1:]:

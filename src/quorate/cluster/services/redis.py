@@ -56,7 +56,7 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
     if port != master:
         directives["replicaof"] = f"{options.host_ip} {master}"
     if options.faults:
-        # The front holds the port. The socket's path is relative to ``dir``, because it must be short.
+        # The proxy holds the port. The socket's path is relative to ``dir``, because it must be short.
         directives.pop("tls-port", None)
         directives |= {"port": 0, "unixsocket": "redis.sock"}
         directives |= {"replica-announce-ip": options.host_ip, "replica-announce-port": port}
@@ -67,13 +67,13 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     return {**layout.tls_files("redis"), _FILE: directives_file(_directives(layout))}
 
 
-def _front(layout: MemberLayout) -> list[str]:
+def _proxy(layout: MemberLayout) -> list[str]:
     if not layout.options.faults:
         return []
     directives = _directives(layout)
     names = ("bind", "dir", "unixsocket", *(_TLS if layout.security("sentinel").tls else ()))
     values = [str(directives[name]).strip('"') for name in names]
-    return [sys.executable, "-m", "quorate.faults.redis_front", str(layout.ports["server"]), *values]
+    return [sys.executable, "-m", "quorate.faults.redis_proxy", str(layout.ports["server"]), *values]
 
 
 def find(folder: str) -> str:
@@ -144,7 +144,7 @@ SERVICE = Service(
     login=LOGIN,
     managed=r"port|bind|dir|replicaof|slaveof|daemonize|logfile|include|cluster-enabled|requirepass",
     program=find,
-    front=_front,
+    proxy=_proxy,
     no_clock_advance_reason=(
         "the servers are external programs that use the system's clock; let keys expire sooner (PEXPIRE)"
     ),

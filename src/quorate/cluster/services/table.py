@@ -193,7 +193,7 @@ class Service(NamedTuple):
     The executable's only argument is the path of ``file``. Such a member cannot report its role, so it is polled with
     ``probes``. If this raises UsageError, the other services are started without this one.
     """
-    front: Callable[[MemberLayout], list[str]] = lambda layout: []
+    proxy: Callable[[MemberLayout], list[str]] = lambda layout: []
     """Returns the command of a process that holds the port of ``program`` and applies the fault rules, if any."""
     log_levels: Mapping[str, str] = {}
     """The server's names for the values of ``--log-level``, where they differ."""
