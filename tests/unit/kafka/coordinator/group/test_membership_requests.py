@@ -188,7 +188,7 @@ def test_classic_request_to_a_consumer_group_is_validated() -> None:
         ErrorCode.GROUP_MAX_SIZE_REACHED: [join(), beat("b")],
         ErrorCode.ILLEGAL_GENERATION: [heartbeat(member, 1), sync(member, 1), commit(member=member, generation=1)],
         ErrorCode.UNKNOWN_MEMBER_ID: [
-            *(heartbeat("a", 2), heartbeat("b", 2), sync("a", 2), leave("a"), leave(""), leave("", "i")),
+            *(heartbeat("a", 2), heartbeat("b", 2), sync("a", 2), leave("b"), leave(""), leave("", "i")),
             heartbeat(member, generation, group_instance_id="i"),
             join(member, version=5, group_instance_id="i"),
         ],
@@ -197,6 +197,8 @@ def test_classic_request_to_a_consumer_group_is_validated() -> None:
     assert bench.consumers()["group_epoch"] == generation
     assert bench.error(leave(member, version=2)) == 0
     assert [row["member_id"] for row in bench.consumers()["members"]] == ["a"]
+    assert bench.error(leave("a")) == 0, "this is how an administrator removes a member of the new protocol"
+    assert bench.consumers()["members"] == []
 
 
 def test_static_classic_member_replaces_and_fences_its_predecessor() -> None:

@@ -407,14 +407,21 @@ class ConsumerGroup:
         ]
         return protocol_type == CONSUMER and any(all(name in each for each in common) for name in protocols)
 
-    def classic_member(self, member_id: str, instance_id: str | None, generation: int | None) -> ConsumerGroupMember:
-        """Return a classic member. Raises KafkaError if it is unknown, fenced, or in another generation."""
+    def identified(self, member_id: str, instance_id: str | None) -> ConsumerGroupMember:
+        """Return a member of either protocol. Raises KafkaError if it is unknown or fenced."""
         if instance_id is not None and self.static.get(instance_id, member_id) != member_id:
             raise KafkaError(ErrorCode.FENCED_INSTANCE_ID)
         member = self.members.get(member_id)
-        if member is None or member.classic is None or (instance_id is not None and instance_id not in self.static):
+        if member is None or (instance_id is not None and instance_id not in self.static):
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
-        if generation not in (None, member.epoch):
+        return member
+
+    def classic_member(self, member_id: str, instance_id: str | None, generation: int) -> ConsumerGroupMember:
+        """Return a classic member. Raises KafkaError if it is unknown, fenced, or in another generation."""
+        member = self.identified(member_id, instance_id)
+        if member.classic is None:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+        if generation != member.epoch:
             raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
         return member
 

@@ -152,7 +152,7 @@ class MixedMembership:
             try:
                 if not member_id and instance_id is not None:
                     member_id = group.static.get(instance_id, "")
-                gone[group.classic_member(member_id, instance_id, None).id] = None
+                gone[group.identified(member_id, instance_id).id] = None
                 codes.append(ErrorCode.NONE)
             except KafkaError as error:
                 codes.append(error.code)
