@@ -10,6 +10,7 @@ from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.security.login import Login
 
 PLAINTEXT = "PLAINTEXT"
+DEDUPLICATION = "quorate.produce.deduplication"
 
 QUORATE_NUMERIC_SETTINGS = {
     "quorate.log.recovery.max.bytes": (2 << 30, 0),

@@ -206,8 +206,9 @@ class PartitionReplica:
             callback(appended)
             return
         if appended.duplicate:
-            sent = data.result(self._manager.env.wall_ms()) if isinstance(data, ClientBatch) else data
-            callback = partial(PartitionReplica._confirm_duplicate, self, sent, callback)
+            if not self._manager.trust_sequences:
+                sent = data.result(self._manager.env.wall_ms()) if isinstance(data, ClientBatch) else data
+                callback = partial(PartitionReplica._confirm_duplicate, self, sent, callback)
             if appended.last_offset < (partition.high_watermark if acks == -1 else self.log.durable_offset):
                 callback(appended)
                 return

@@ -52,9 +52,12 @@ class ReplicaManager:
         directories: Sequence[LogDirectory],
         settings: Callable[[str], TopicSettings],
         lag_time: int,
+        trust_sequences: bool = False,
     ) -> None:
         self.env = env
         self.broker = broker
+        self.trust_sequences = trust_sequences
+        """Whether a batch with known sequence numbers counts as a retry whatever its records are, as in Kafka."""
         self.image: MetadataImage = metadata.image
         self.log_dirs = LogDirManager(self, directories, metadata.controllers)
         self.deadlines = Purgatory(env)
