@@ -81,6 +81,7 @@ class ControlServer:
         network: bool,
         description: Mapping[str, object],
         shutdown: Callable[[], None],
+        owner: int,
     ) -> None:
         """Start listening.
 
@@ -92,10 +93,12 @@ class ControlServer:
             network: Whether the members support network and clock faults.
             description: The response to ``describe``, for ``cluster.discovery``.
             shutdown: Makes the supervisor stop.
+            owner: The process that started the cluster for its tests, or 0.
         """
         self._description = description
         self._upstream = cast(Mapping[str, object], description.get("upstream", {}))
         self._shutdown = shutdown
+        self._owner = owner
         self._network = network
         self._children = {child.name: child for child in children}
         self._selector = selector
@@ -271,7 +274,8 @@ class ControlServer:
         if self._rules is None:
             from quorate.faults.rule_book import RuleBook
 
-            self._rules = RuleBook(self._folder, (name.partition("/")[0] for name in self._children), self._upstream)
+            services = [name.partition("/")[0] for name in self._children]
+            self._rules = RuleBook(self._folder, services, self._upstream, self._owner)
         return self._rules
 
     def _inject(self, child: Child, what: str, request: dict[str, Any]) -> tuple[Condition, str]:

@@ -172,7 +172,7 @@ class _Server:
     def _start(self, job: _Job, request: Request) -> None:
         self._preload(request.services)
         job.temporary_dir = request.temporary_dir
-        command = [*launcher.QUORATE, "up", f"--with-parent={os.getpid()}", *request.options]
+        command = [*launcher.QUORATE, "up", f"--with-parent={os.getpid()}", f"--owner={self._parent}", *request.options]
         output, preexec = (job.channel.fileno(), job.errors), pdeathsig.die_with_parent(signal.SIGTERM)
         os.fchdir(job.directory)
         try:

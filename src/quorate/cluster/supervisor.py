@@ -80,6 +80,7 @@ class Supervisor:
         control: str = "",
         network: bool = False,
         parent: int | None = None,
+        owner: int = 0,
         description: Mapping[str, object] | None = None,
         console: ConsoleLauncher | None = None,
         repeat_table: bool = True,
@@ -96,6 +97,7 @@ class Supervisor:
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
             parent: The PID of the parent process, if its exit is to stop the cluster.
+            owner: The process for which ``parent`` has started the cluster, if that is another one.
             description: What the control socket tells ``cluster.discovery`` about the cluster.
             console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
@@ -125,6 +127,7 @@ class Supervisor:
         self._network = network
         self._control: ControlServer | None = None
         self._parent = parent
+        self._owner = owner or parent or 0
         self._stopping = False
         self._sigchld = False
         """True if a child may have ended since the children were last polled."""
@@ -154,6 +157,7 @@ class Supervisor:
                     self._network,
                     self._description,
                     self._stop,
+                    self._owner,
                 )
             for index, child in enumerate(self._children):
                 self._listen(child, os.path.join(folder.name, str(index)))

@@ -30,6 +30,10 @@ class Request:
     has_response: bool = True
     partitions: Sequence[tuple[str, str]] = ()
     """The pairs of a topic and a partition, for rules that select both."""
+    sessions: Sequence[str] = ()
+    """The sessions or group memberships in whose name it is sent. ``Adapter.outcome`` may set those that it began."""
+    ends_sessions: bool = False
+    """Whether it ends these sessions."""
     detail: Any = None
     """Whatever else the adapter needs for this request."""
 
@@ -46,6 +50,10 @@ class Adapter(ABC):
     """Set to let all further bytes pass unseen, for example once the peer turns out to be another member."""
     unfinished = False
     """Set by ``response_size`` if the response continues in the next message, such as an HTTP chunk."""
+    detached_sessions = False
+    """Whether sessions are independent of connections and processes, and most requests do not name theirs."""
+    closes_with_session = False
+    """Whether the server closes the connection when its session ends, and executes no further request."""
 
     def request_size(self, buffer: bytearray) -> int:
         """Return the size of the message at the start of ``buffer``, or 0 if that is not known yet.
@@ -81,6 +89,10 @@ class Adapter(ABC):
     @abstractmethod
     def error(self, request: Request, name: str, response: bytes) -> bytes | None:
         """Return the error that replaces the server's response, or None to close the connection."""
+
+    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+        """Return a request that ends one of ``Request.sessions``, and its id. It is sent just before ``request``."""
+        raise NotImplementedError
 
     def can_fail(self, request: Request, name: str) -> bool:
         """Return whether the client can be given this error."""

@@ -5,6 +5,7 @@ pipelined responses in order, it replaces a request that must not be executed wi
 no-op's response.
 """
 
+import os
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -17,7 +18,7 @@ from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.faults import HELPER
 from quorate.faults.adapter import MALFORMED, Adapter, Request
-from quorate.faults.clients import Clients
+from quorate.faults.clients import Clients, Sender
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, crash, refund
 from quorate.runtime.net.asyncio_environment import Interception
@@ -30,6 +31,8 @@ _WINDOW_QUIET_TICKS: Final = 3
 """After a lost response, the connection is closed once it has been idle for so many ticks, and no write is pending."""
 _WINDOW_TICKS_MAX: Final = 100
 """The limit for a client that keeps sending, or a write that blocks."""
+_LEAVE_TIMEOUT: Final = 60 * SECOND
+"""How long the server's side of a killed client's connection may stay open, to end the client's sessions."""
 
 
 class Injector:
@@ -39,7 +42,7 @@ class Injector:
         self._hook = hook
         self.loop = hook.loop
         self.rules = RequestRules()
-        self.clients = Clients()
+        self.clients = Clients(os.path.dirname(hook.state["log"]))
         self.log = LogWriter(hook.state["log"])
         hook.changed = self._update
         self._update(hook.state)
@@ -64,6 +67,8 @@ class _Exchange:
     """The rule that acts at the response."""
     fault: str = ""
     """The action that has hit it."""
+    then: Callable[[], None] | None = None
+    """Called after the response to one of the interceptor's own requests."""
 
 
 class _Messages:
@@ -104,11 +109,12 @@ class Interceptor:
 
     def __init__(self, injector: Injector, adapter: Adapter, handler: Handler) -> None:
         self.adapter = adapter
-        self.pid = -1
-        """The client's process, 0 if it is unknown, or -1 before the first request."""
+        self._sender: Sender | None = None
         self._injector, self._log, self._handler = injector, injector.log, handler
         self._connection: Connection
         self._open = False
+        self._leaving = False
+        """True while the handler outlives the connection of a killed client."""
         self._requests = _Messages(adapter.request_size, adapter)
         self._responses = _Messages(adapter.response_size, adapter)
         self._pending: dict[bytes, deque[_Exchange]] = {}
@@ -170,10 +176,10 @@ class Interceptor:
         if request.operation:
             request.own |= request.client == HELPER
             if not request.own:
-                if self.pid < 0:
-                    self.pid = self._injector.clients.pid(self._connection)
+                sender = self._sender = self._sender or Sender(self._injector.clients, self.adapter, self._connection)
+                sender.note(request)
                 exchange.number = self._log.arrived(
-                    self.adapter.service, self.pid, request.client, request.operation, request.names, request.write
+                    self.adapter.service, sender.pid, request.client, request.operation, request.names, request.write
                 )
             if self._injector.rules.active and not untouchable:
                 rule = self._injector.rules.fire(self.adapter.service, request, partial(self._can_hit, request))
@@ -187,7 +193,9 @@ class Interceptor:
 
     def _can_hit(self, request: Request, rule: Rule) -> bool:
         if rule.action in ("kill_client", "expire"):
-            return self._injector.clients.can_hit(rule, self, request)
+            if request.own or self._sender is None:
+                return False
+            return bool(self._sender.expirable(request)) if rule.action == "expire" else self._sender.may_kill(rule)
         if rule.action == "delay_response":
             return request.has_response
         return not rule.error or self.adapter.can_fail(request, rule.error)
@@ -211,12 +219,27 @@ class Interceptor:
             exchange.rule = rule
             return self.adapter.no_op(request)
         self._pause("rule")
-        then = self.close if rule.action == "kill_client" else partial(self._proceed, message)
+        proceed = partial(self._proceed, message)
+        if rule.action == "expire":
+            assert self._sender is not None
+            then = self.close if self.adapter.closes_with_session else proceed
+            return self._end_sessions(self._sender.expire(request), then)
         if rule.action == "delay":
-            self._injector.rules.delay(rule, then)
+            self._injector.rules.delay(rule, proceed)
         else:
-            self._injector.loop.call_soon(self._injector.clients.hit, rule, self, request, then)
+            self._disconnect(rule, request)
         return b""
+
+    def _end_sessions(self, sessions: list[tuple[str, Request]], then: Callable[[], None]) -> bytes:
+        """Return the requests that end the sessions. ``then`` is called after their responses, which are discarded."""
+        messages = []
+        for session, request in sessions:
+            message, id_ = self.adapter.end_session(session, request)
+            exchange = _Exchange(Request("", {}, id_, has_response=False), 0)
+            self._pending.setdefault(id_, deque()).append(exchange)
+            messages.append(message)
+        exchange.then = then
+        return b"".join(messages)
 
     def _note(self, exchange: _Exchange, rule: Rule) -> None:
         exchange.fault = rule.action
@@ -279,6 +302,10 @@ class Interceptor:
         if request.has_response and (rule is None or rule.after_commit):
             with suppress(*MALFORMED):
                 outcome = self.adapter.outcome(request, response)
+            if self._sender is not None and request.sessions and not exchange.fault:
+                self._sender.note(request)
+        if exchange.then is not None:
+            self._injector.loop.call_soon(exchange.then)
         self._discarding = not request.has_response  # The client must not get the response to the no-op.
         if rule is not None and not exchange.fault:
             if outcome and request.write:
@@ -311,7 +338,9 @@ class Interceptor:
         if rule.action == "crash":
             crash()
         elif rule.action == "kill_client":
-            self._injector.loop.call_soon(self._injector.clients.hit, rule, self, request, self.close)
+            assert self._sender is not None
+            self._sender.kill(rule)
+            self._connection.abort()
         elif rule.action == "drop_response":
             self._injector.loop.call_soon(self._proceed)
             self._drain_window(_WINDOW_TICKS_MAX)
@@ -361,7 +390,6 @@ class Interceptor:
 
     def connected(self, connection: Connection) -> None:
         self._connection, self._open = connection, True
-        self._injector.clients.connections[self] = None
         self._handler.connected(self)
 
     def writing_paused(self) -> None:
@@ -372,13 +400,24 @@ class Interceptor:
 
     def closed(self, reason: str) -> None:
         self._open, self._muted, self._late = False, True, None
-        self._injector.clients.connections.pop(self, None)
         for exchanges in self._pending.values():
             for exchange in exchanges:
                 if exchange.rule is not None and not exchange.fault:
                     refund(exchange.rule, "the connection was closed first")
         self._pending.clear()
-        self._handler.closed(reason)
+        # No request can follow one of which the handler has only a part.
+        sessions = [] if self._sender is None or self._passed or self._requests.rest else self._sender.abandoned()
+        if not sessions:
+            self._handler.closed(reason)
+            return
+        self._leaving = True
+        self._injector.loop.call_later(_LEAVE_TIMEOUT / SECOND, self._left)
+        self._handler.received(self._end_sessions(sessions, self._left))
+
+    def _left(self) -> None:
+        if self._leaving:
+            self._leaving = False
+            self._handler.closed("the client was killed")
 
     # ---- The rest of the Connection interface
 
@@ -401,8 +440,12 @@ class Interceptor:
             self._late.append(self._connection.close)
         elif self._open:
             self._connection.close()
+        else:
+            self._injector.loop.call_soon(self._left)
 
     def abort(self) -> None:
+        if self._leaving:
+            self._injector.loop.call_soon(self._left)
         self._connection.abort()
 
     def _pause(self, reason: str) -> None:

@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
+from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES, processes
 from quorate.faults.rules import Rule
 
 _BYTES_MAX: Final = 32 << 10
@@ -28,10 +28,15 @@ _AFTER_COMMIT: Final = ("drop_response", "delay_response")
 
 
 class RuleBook:
-    """The rules for the running ``services``, with their counters in ``folder``. Some may be ``upstream``."""
+    """The rules for the running ``services``, with their counters in ``folder``. Some may be ``upstream``.
 
-    def __init__(self, folder: str, services: Iterable[str], upstream: Collection[str] = ()) -> None:
-        self._upstream = upstream
+    ``owner`` is the process that started the cluster for its tests, or 0.
+    """
+
+    def __init__(self, folder: str, services: Iterable[str], upstream: Collection[str] = (), owner: int = 0) -> None:
+        self._upstream, self._owner = upstream, owner
+        self.ancestor = owner
+        """The default of the field ``ancestor``."""
         self._folder = folder
         running = set(services)
         self._services = [name for name in SERVICES if name in running]
@@ -78,9 +83,12 @@ class RuleBook:
             ms=_number("ms", fields.get("ms"), 1) if action in _ACTIONS_OF["ms"] else 0,
             after_commit=_flag("after_commit", fields) or action in _AFTER_COMMIT,
             counter=os.path.join(self._folder, f"rule-{self._last_id + 1}"),
-            ancestor=_number("ancestor", fields.get("ancestor"), 1, _PID_MAX) if action == "kill_client" else 0,
             application=_flag("application", fields),
         )
+        if action == "kill_client":
+            ancestor = _number("ancestor", fields["ancestor"], 1, _PID_MAX) if "ancestor" in fields else self.ancestor
+            processes.check_ancestor(ancestor, self._owner)
+            rule = rule._replace(ancestor=ancestor, owner=self._owner)
         usable = protocol.selectors_of(operation) if hasattr(protocol, "selectors_of") else protocol.SELECTORS
         for name in rule.patterns:
             if name not in usable:

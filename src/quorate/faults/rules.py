@@ -39,6 +39,8 @@ class Rule(NamedTuple):
     """The path of the file that counts the matches. It is deleted when the rule ends."""
     ancestor: int = 0
     """For ``kill_client``: the process whose descendants may be killed."""
+    owner: int = 0
+    """For ``kill_client``: the process that started the cluster. Nothing but its descendants is ever killed."""
     application: bool = False
     """Whether the requests of Quorate's own helpers are ignored."""
 

@@ -56,6 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         const=os.getppid(),
         help="stop when the parent process exits; with its PID, also if it has exited already",
     )
+    parser.add_argument("--owner", type=int, default=0, help=argparse.SUPPRESS)  # The fork server's client.
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
@@ -190,6 +191,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
         control=os.path.join(folder.path, CONTROL),
         network=arguments.faults,
         parent=arguments.with_parent,
+        owner=arguments.owner,
         description={**description, "faults_api": console.faults_api if console else {}},
         console=console,
         repeat_table=sys.stderr.isatty() and not arguments.detach,

@@ -3,6 +3,7 @@
 import re
 from collections import deque
 from typing import Final, NamedTuple
+from urllib.parse import quote, urlencode
 
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode, of_kind
@@ -16,10 +17,13 @@ SELECTORS: Final = ("path", "key", "query", "client")
 RETRIABLE: Final = dict.fromkeys(OPERATIONS, "500")
 """Consul responds with this status while it has no leader."""
 PERMANENT: Final = dict.fromkeys(OPERATIONS, "403")
-EXPIRABLE: Final[tuple[str, ...]] = ()
+EXPIRABLE: Final = tuple(OPERATIONS)
 
 _KEYS: Final = "/v1/kv/"
+_RENEW: Final = "/v1/session/renew/"
+_DESTROY: Final = "/v1/session/destroy/"
 _HEAD_MAX: Final = 64 << 10
+_COPIED_HEADERS: Final = (b"host", b"authorization", b"x-consul-token")
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
 _HEADER: Final = re.compile(rb"\n([\w-]+):[ \t]*([^\r\n]*)")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[^\n]*\n")
@@ -70,6 +74,7 @@ class ConsulAdapter(Adapter):
     """An HTTP/1.1 connection. A request is one message. A response without a length is its head and its chunks."""
 
     service = "consul"
+    detached_sessions = True
 
     def __init__(self) -> None:
         self._chunks: list[slice] = []
@@ -112,13 +117,18 @@ class ConsulAdapter(Adapter):
             return Request("", {})
         operation = OPERATIONS.get("GET" if method == b"HEAD" else method.decode("latin-1"), "")
         keys = [path.removeprefix(_KEYS)] if path.startswith(_KEYS) else []
-        if path == "/v1/txn":
-            keys = _transaction_keys(b"".join(message[chunk] for chunk in chunks) or message[head.size :])
+        sessions = [value for name, value in query if keys and name in ("acquire", "release")]
+        if path.startswith((_RENEW, _DESTROY)):
+            sessions = [path.rpartition("/")[2]]
+        elif path == "/v1/txn":
+            keys, sessions = _transaction(b"".join(message[chunk] for chunk in chunks) or message[head.size :])
         return Request(
             operation if path.startswith(("/v1/", "/eureka/")) else "",
             {"path": [path], "key": keys, "query": [name for name, _ in query]},
             write=operation != "GET",
             client=head.headers.get(b"user-agent", b"").decode("latin-1"),
+            sessions=[session for session in dict.fromkeys(sessions) if session],
+            ends_sessions=path.startswith(_DESTROY),
             detail=head,
         )
 
@@ -152,6 +162,16 @@ class ConsulAdapter(Adapter):
         lines += [b"%b: %b" % (name, headers[name]) for name in (b"host", b"connection") if name in headers]
         return b"\r\n".join([*lines, b"", b""])
 
+    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+        """Consul treats a destroyed session like an expired one, including the lock delay."""
+        (_, raw_target, _), headers, _ = request.detail
+        query = urlencode([pair for pair in target(raw_target)[1] if pair[0] in ("dc", "token")])
+        lines = [f"PUT {_DESTROY}{quote(session, safe='')}?{query} HTTP/1.1".encode(), b"content-length: 0"]
+        headers = {b"host": b"localhost", **headers}
+        lines += [b"%b: %b" % pair for pair in headers.items() if pair[0] in _COPIED_HEADERS]
+        self._head_only.insert(-1, False)
+        return b"\r\n".join([*lines, b"", b""]), b""
+
     def error(self, request: Request, name: str, response: bytes) -> bytes:
         real, error = _head(response), error_response(int(name))
         assert real is not None
@@ -161,10 +181,11 @@ class ConsulAdapter(Adapter):
         return head + b"\r\n" + (b"" if request.detail.words[0] == b"HEAD" else error.body)
 
 
-def _transaction_keys(body: bytes) -> list[str]:
-    """Return the keys of a transaction's operations. A malformed transaction has none."""
+def _transaction(body: bytes) -> tuple[list[str], list[str]]:
+    """Return the keys and the sessions of a transaction's operations. A malformed transaction has none."""
     try:
         operations = [Fields(of_kind(one, "", dict), "").object("KV") for one in decode(body, "", list)]
-        return [one.text("Key") for one in operations if one is not None]
+        found = [one for one in operations if one is not None]
+        return [one.text("Key") for one in found], [one.text("Session") for one in found]
     except HttpError:
-        return []
+        return [], []

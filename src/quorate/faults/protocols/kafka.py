@@ -49,6 +49,7 @@ _SELECTOR_OF: Final = {
     **dict.fromkeys(("partition", "partitions", "partition_index", "partition_indexes", "index"), "partition"),
     **dict.fromkeys(("group_id", "groups", "group_ids", "groups_names", "key", "coordinator_keys"), "group"),
 }
+_OWN_CORRELATION_ID: Final = -2
 _WRITE_APIS: Final = frozenset(api for api, name in OPERATIONS.items() if _WRITES.fullmatch(name))
 _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 
@@ -106,6 +107,7 @@ class KafkaAdapter(Adapter):
             own=header.client_id == "" and header.correlation_id == SASL_CORRELATION_ID,  # The login of our clients.
             has_response=fields.get("acks") != 0,
             partitions=partitions,
+            sessions=_memberships(fields, fields),
             detail=(header, fields, frame, body),
         )
 
@@ -136,12 +138,21 @@ class KafkaAdapter(Adapter):
         fields = decode_response(header.api, header.version, response[4:])[1]
         if header.api is Api.METADATA and header.version >= 10 and self._image is None:
             self._topics.update((row["topic_id"], row["name"]) for row in fields["topics"] if not row["error_code"])
+        if header.api in (Api.JOIN_GROUP, Api.CONSUMER_GROUP_HEARTBEAT):
+            request.sessions = _memberships(request.detail[1], fields)
         code = _first_error(fields)
         return _ERROR_NAMES.get(code, str(code)) if code else ""
 
     def no_op(self, request: Request) -> bytes:
         header = request.detail[0]
         return encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
+
+    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+        """Since Kafka 4.0, LeaveGroup also removes a member that uses the protocol of KIP-848."""
+        group, _, member = session.rpartition("\0")
+        fields = {"group_id": group, "member_id": member}
+        message = encode_request(Api.LEAVE_GROUP, 1, _OWN_CORRELATION_ID, request.client, fields)
+        return message, message[8:12]
 
     def error(self, request: Request, name: str, response: bytes) -> bytes | None:
         header, fields, frame, body = request.detail
@@ -154,6 +165,12 @@ class KafkaAdapter(Adapter):
     def can_fail(self, request: Request, name: str) -> bool:
         # A broker reports an error for acks=0 by closing the connection.
         return not request.has_response or self.error(request, name, b"") is not None
+
+
+def _memberships(request: Message, fields: Message) -> list[str]:
+    """Return the group of a request together with the member in ``fields``, if that is in the group already."""
+    named = request.get("group_id") and fields.get("member_id") and fields.get("member_epoch", 1) > 0
+    return [f"{request['group_id']}\0{fields['member_id']}"] if named else []
 
 
 def _first_error(fields: Message) -> int:

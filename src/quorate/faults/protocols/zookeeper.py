@@ -40,6 +40,7 @@ PERMANENT: Final = dict.fromkeys((*_WRITES, "getData", "getChildren", "getACL"),
 EXPIRABLE: Final = tuple(name for name in dict.fromkeys(OPERATIONS.values()) if name != "closeSession")
 
 _ERROR_NAMES: Final = {code.value: code.name for code in Code if code}
+_OWN_XID: Final = b"\x7f\xff\xff\xff"
 _PART: Final = Struct(">i?ii")
 """The result of one operation of a multi that failed: its header, and its error."""
 
@@ -52,11 +53,10 @@ class ZooKeeperAdapter(Adapter):
     """One connection to ZooKeeper. The first message in each direction is the handshake."""
 
     service = "zookeeper"
+    closes_with_session = True
 
     def __init__(self) -> None:
-        self.handshake = b""
-        """The server's response to the handshake, with the session's id and password."""
-        self._greeted = self._own = False
+        self._greeted = self._accepted = self._own = False
 
     def parse(self, message: bytes) -> Request | None:
         if not self._greeted:
@@ -69,11 +69,12 @@ class ZooKeeperAdapter(Adapter):
             paths = _paths(op, message[12:])
         except RequestError:
             return None
-        return Request(OPERATIONS[op], {"path": paths}, xid, write=OPERATIONS[op] in _WRITES, own=self._own)
+        write = OPERATIONS[op] in _WRITES
+        return Request(OPERATIONS[op], {"path": paths}, xid, write=write, own=self._own, sessions=("session",))
 
     def response_id(self, message: bytes) -> bytes | None:
-        if not self.handshake:
-            self.handshake = message
+        if not self._accepted:
+            self._accepted = True
             return None
         return message[4:8]
 
@@ -86,6 +87,10 @@ class ZooKeeperAdapter(Adapter):
 
     def no_op(self, request: Request) -> bytes:
         return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)
+
+    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+        """ZooKeeper expires a session with this very request, which it then submits itself."""
+        return pack(">i4si", 8, _OWN_XID, Op.CLOSE_SESSION), _OWN_XID
 
     def error(self, request: Request, name: str, response: bytes) -> bytes:
         return pack(">i4s8si", 16, request.id, response[8:16], Code[name])
