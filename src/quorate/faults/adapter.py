@@ -21,7 +21,7 @@ class Request:
     names: Mapping[str, Sequence[str]]
     """The topics, paths or keys in the request, by selector. They are logged, so they include no values or secrets."""
     id: bytes = b""
-    """What ``Adapter.response_id`` returns for its response. Requests with equal ids get their responses in order."""
+    """The ``Adapter.response_id`` of its response. Requests with equal ids get their responses in order."""
     write: bool = False
     client: str = ""
     """The name that the client has given itself."""

@@ -36,7 +36,7 @@ _LEAVE_TIMEOUT: Final = 60 * SECOND
 
 
 class Injector:
-    """What the interceptors of a process share. It follows the supervisor's announcements."""
+    """The rules, the log and the clients of a process. It follows the supervisor's announcements."""
 
     def __init__(self, hook: Interception) -> None:
         self._hook = hook
@@ -147,7 +147,7 @@ class Interceptor:
 
     def _forward(self, first: bytes) -> None:
         """Give the handler ``first``, and then the buffered requests until one has to wait."""
-        pieces, requests = [first], self._requests
+        pieces, requests = [first] if first else [], self._requests
         while requests.buffer and not self._waiting:
             data, starts = requests.take()
             if not data:
@@ -308,13 +308,14 @@ class Interceptor:
             self._injector.loop.call_soon(exchange.then)
         self._discarding = not request.has_response  # The client must not get the response to the no-op.
         if rule is not None and not exchange.fault:
+            hit = False
             if outcome and request.write:
                 refund(rule, "the server rejected the request")
             elif self._muted:
                 refund(rule, "the response was lost anyway")
-            elif confirm(rule):
+            elif hit := confirm(rule):
                 self._note(exchange, rule)
-            if not rule.error and (not exchange.fault or rule.action == "delay_response"):
+            if not rule.error and (not hit or rule.action == "delay_response"):
                 self._injector.loop.call_soon(self._proceed)
         if rule is not None and exchange.fault:
             self._send_all(pieces)

@@ -68,6 +68,7 @@ class LogWriter:
     def __init__(self, path: str) -> None:
         self._path = path
         self._descriptor = -1
+        self._size = 0
         self._lines: list[str] = []
         self._last_number = time.time_ns() // 1000
         """The numbers start at the time, so that they differ from those of the member's earlier processes."""
@@ -94,8 +95,9 @@ class LogWriter:
         with suppress(OSError):
             if self._descriptor < 0:
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-            os.write(self._descriptor, data)
-            if os.lseek(self._descriptor, 0, os.SEEK_CUR) >= _FILE_BYTES:
+                self._size = os.fstat(self._descriptor).st_size
+            self._size += os.write(self._descriptor, data)
+            if self._size >= _FILE_BYTES:
                 os.close(self._descriptor)
                 self._descriptor = -1
                 os.replace(self._path, self._path + _OLDER)
