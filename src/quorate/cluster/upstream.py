@@ -43,18 +43,18 @@ _MASTER: Final = re.compile(rb"^master\d+:name=([^,]*),status=[^,]*,address=([^,
 
 
 class Upstream:
-    """Servers that have responded as expected. ``given`` has their addresses by service. Raises UsageError."""
+    """Servers that have responded as expected. ``servers`` has their addresses by service. Raises UsageError."""
 
-    def __init__(self, given: Mapping[str, Sequence[str]]) -> None:
-        self._addresses = dict(given)
+    def __init__(self, servers: Mapping[str, Sequence[str]]) -> None:
+        self._addresses = dict(servers)
         self._master_name = ""
-        for service, addresses in given.items():
+        for service, addresses in servers.items():
             for address in addresses:
-                _ask(service, address, *_QUESTIONS[service])
-        if "sentinel" in given:
-            self._master_name, master = _master(given["sentinel"][0])
-            if not given["redis"]:
-                _ask("redis", master, *_QUESTIONS["redis"], "--upstream sentinel: its master")
+                _request(service, address, *_QUESTIONS[service])
+        if "sentinel" in servers:
+            self._master_name, master = _master(servers["sentinel"][0])
+            if not servers["redis"]:
+                _request("redis", master, *_QUESTIONS["redis"], "--upstream sentinel: its master")
                 self._addresses["redis"] = [master]
 
     def add(self, folder: DataFolder, description: dict[str, Any]) -> list[Child]:
@@ -76,7 +76,7 @@ class Upstream:
 
 def _master(sentinel: str) -> tuple[str, str]:
     """Return the name and the address of the master in ``$REDIS_SENTINEL_MASTER``, or else of the only one."""
-    info = _ask("sentinel", sentinel, command("INFO", "sentinel") + command("PING"), rb"\+PONG\r\n")
+    info = _request("sentinel", sentinel, command("INFO", "sentinel") + command("PING"), rb"\+PONG\r\n")
     masters = {name.decode(): join_host_port(host.decode(), int(port)) for name, host, port in _MASTER.findall(info)}
     name = os.getenv("REDIS_SENTINEL_MASTER") or ",".join(masters)
     if name not in masters:
@@ -87,7 +87,7 @@ def _master(sentinel: str) -> tuple[str, str]:
     return name, masters[name]
 
 
-def _ask(service: str, address: str, request: bytes, expected: bytes, source: str = "") -> bytes:
+def _request(service: str, address: str, request: bytes, expected: bytes, source: str = "") -> bytes:
     """Send a request, and return the response as soon as it matches ``expected``. Raises UsageError."""
     where = f"{source or f'--upstream {service}:'} {address}"
     if service in ("redis", "sentinel") and (password := os.getenv("REDIS_PASSWORD")):

@@ -48,8 +48,14 @@ class _Proxy:
     def listen(self, service: str, port: int, servers: list[Address]) -> Address:
         """Relay the connections to ``port`` to the first of ``servers`` that accepts them."""
         make: Callable[[], Rewriter] = Rewriter
-        if service in ("kafka", "sentinel"):
-            make = partial(import_module(f"quorate.faults.announcements.{service}").Announcements, self._route)
+        if service == "kafka":
+            from quorate.faults.announcements.kafka import KafkaRewriter
+
+            make = partial(KafkaRewriter, self._route)
+        elif service == "sentinel":
+            from quorate.faults.announcements.sentinel import SentinelRewriter
+
+            make = partial(SentinelRewriter, self._route)
         connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
 
         def accept() -> Handler:

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -114,7 +115,7 @@ def test_consul_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> None
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_rules_reach_the_master_that_a_sentinel_announces(parts: ServiceSet, protocol: int) -> None:
     sentinel, key = parts.get(SentinelService), f"points-{protocol}"
-    options = {"password": sentinel.password, "protocol": protocol, "retry": Retry(NoBackoff(), 0)}
+    options: dict[str, Any] = {"password": sentinel.password, "protocol": protocol, "retry": Retry(NoBackoff(), 0)}
     parts.control.request("add_rule", service="redis", action="drop_response", operation="INCRBY", key=key)
     sentinels = redis.Sentinel(sentinel.hosts, sentinel_kwargs=options, **options)
     with sentinels.sentinels[0] as direct, sentinels.master_for(sentinel.env()["REDIS_SENTINEL_MASTER"]) as master:

@@ -22,7 +22,7 @@ def bytewise(rewrite: Callable[[bytes], bytes], data: bytes) -> bytes:
     return b"".join(rewrite(bytes([byte])) for byte in data)
 
 
-def exchange(rewriter: kafka.Announcements, api: Api, version: int, response: Message) -> Message:
+def exchange(rewriter: kafka.KafkaRewriter, api: Api, version: int, response: Message) -> Message:
     request = encode_request(api, version, 7, "test", {"acks": 1} if api is Api.PRODUCE else {})
     assert bytewise(rewriter.request, request) == request
     frame = bytewise(rewriter.response, encode_response(RequestHeader(api, version, 7, None), response))
@@ -42,7 +42,7 @@ def exchange(rewriter: kafka.Announcements, api: Api, version: int, response: Me
     ],
 )
 def test_brokers_are_announced_with_the_address_of_the_proxy(api: Api, version: int, field: str) -> None:
-    rewriter = kafka.Announcements(route)
+    rewriter = kafka.KafkaRewriter(route)
     rewriter.request(encode_request(Api.PRODUCE, 10, 6, "test", {"acks": 0}))
     response = exchange(rewriter, api, version, {field: [BROKER]} if field else BROKER)
     broker = response[field][0] if field else response
@@ -50,7 +50,7 @@ def test_brokers_are_announced_with_the_address_of_the_proxy(api: Api, version: 
 
 
 def test_unknown_versions_are_neither_offered_nor_passed() -> None:
-    newest, rewriter = VERSIONS[Api.METADATA][1], kafka.Announcements(route)
+    newest, rewriter = VERSIONS[Api.METADATA][1], kafka.KafkaRewriter(route)
     offered = [{"api_key": key, "max_version": newest + 1} for key in (Api.METADATA, Api.SHARE_FETCH, 999)]
     response = exchange(rewriter, Api.API_VERSIONS, 3, {"api_keys": offered})
     assert response["api_keys"] == [{"api_key": Api.METADATA, "min_version": 0, "max_version": newest}]
@@ -61,7 +61,7 @@ def test_unknown_versions_are_neither_offered_nor_passed() -> None:
 
 
 def test_the_bare_tokens_of_the_first_sasl_handshake_pass() -> None:
-    rewriter, token = kafka.Announcements(route), b"\0\0\0\x0b\0Ann\0secret"
+    rewriter, token = kafka.KafkaRewriter(route), b"\0\0\0\x0b\0Ann\0secret"
     exchange(rewriter, Api.SASL_HANDSHAKE, 0, {})
     assert (rewriter.request(token), rewriter.response(bytes(4))) == (token, bytes(4))
     assert exchange(rewriter, Api.METADATA, 1, {"brokers": [BROKER]})["brokers"][0]["port"] == 9093
@@ -84,7 +84,7 @@ def replies(redis: bytes, other: bytes, port: bytes) -> list[Any]:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_sentinels_announce_the_addresses_of_the_proxy(protocol: int) -> None:
-    rewriter = sentinel.Announcements(route)
+    rewriter = sentinel.SentinelRewriter(route)
     bytewise(rewriter.request, command("SENTINEL", "get-master-addr-by-name", "mymaster"))
     sent = b"".join(encode(reply, protocol) for reply in replies(b"10.0.0.1", b"10.0.0.1", b"6379"))
     expected = b"".join(encode(reply, protocol) for reply in replies(b"redis-proxy", b"sentinel-proxy", b"6380"))

@@ -39,7 +39,7 @@ _REWRITTEN: Final = {
 """The first version whose response may have to change. Produce and Fetch name a partition's new leader (KIP-951)."""
 
 
-class Announcements(Rewriter):
+class KafkaRewriter(Rewriter):
     """Rewrites one connection to a broker."""
 
     def __init__(self, route: Route) -> None:

@@ -8,7 +8,7 @@ from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import ReplyParser, encode, to_bulk, to_text
 
 
-class Announcements(Rewriter):
+class SentinelRewriter(Rewriter):
     """Rewrites one connection to a sentinel. Replies are recognized by their form, because messages come between."""
 
     def __init__(self, route: Route) -> None:
@@ -16,13 +16,13 @@ class Announcements(Rewriter):
         self._requests, self._replies = RequestParser(), ReplyParser()
         self._lines: list[bytes] = []
         """The bytes of the incomplete reply. They are sent as they are, unless the reply has an address."""
-        self._asked = False
+        self._requested = False
         """True once the client has asked for the address of a master."""
 
     def request(self, data: bytes) -> bytes:
         self._requests.add(data)
         while (words := self._requests.take()) is not None:
-            self._asked |= b" ".join(words[:2]).lower() == b"sentinel get-master-addr-by-name"
+            self._requested |= b" ".join(words[:2]).lower() == b"sentinel get-master-addr-by-name"
         return data
 
     def response(self, data: bytes) -> bytes:
@@ -45,7 +45,7 @@ class Announcements(Rewriter):
                 return True
             case [b"pong" | b"announce-port" | b"sentinel-user" | b"sentinel-pass", _]:
                 return False
-            case [bytes(host), bytes(port)] if self._asked and port.isdigit():
+            case [bytes(host), bytes(port)] if self._requested and port.isdigit():
                 reply[:] = self._address("redis", host, port)
                 return True
             case [list() | dict(), *_]:
