@@ -22,7 +22,7 @@ _PROCESSES_MAX: Final = 1000
 
 
 class Clients:
-    """What the senders of this process share. ``folder`` is the supervisor's private directory."""
+    """The state that the senders of this process share. ``folder`` is the supervisor's private directory."""
 
     def __init__(self, folder: str) -> None:
         self.folder = folder

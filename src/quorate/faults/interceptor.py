@@ -32,7 +32,7 @@ _WINDOW_QUIET_TICKS: Final = 3
 _WINDOW_TICKS_MAX: Final = 100
 """The limit for a client that keeps sending, or a write that blocks."""
 _LEAVE_TIMEOUT: Final = 60 * SECOND
-"""How long the server's side of a killed client's connection may stay open, to end the client's sessions."""
+"""The time for which the server's side of a killed client's connection may stay open, to end its sessions."""
 
 
 class Injector:

@@ -1,6 +1,6 @@
 """The processes behind local connections, and which of them a rule may kill.
 
-Anybody who can add a rule chooses its ``ancestor``. So that field only narrows the choice: a victim must also descend
+A rule's ``ancestor`` may come from any HTTP client. So that field only narrows the choice: a victim must also descend
 from the *owner*, the process that started the cluster, and must not be a part of the cluster.
 
 This needs Linux. Elsewhere, every sender is unknown, and ``kill_client`` is refused.

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import uuid
@@ -18,7 +19,10 @@ from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.processes import wait_until
 from tests.support.upstream import original
 
+from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
+from quorate.kafka.protocol import Api, decode_response, encode_request
+from quorate.kafka.protocol.batches import Record, build
 from quorate.runtime.process import syscalls
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
@@ -117,6 +121,21 @@ def test_a_commit_after_a_rebalance_is_refused(parts: ServiceSet, name: str, pro
             consumer.commit(record, asynchronous=False)
         assert raised.value.args[0].code() == KafkaError.UNKNOWN_MEMBER_ID
         assert consumer.committed([TopicPartition(name, 0)], TIMEOUT_S)[0].offset < 0
+
+
+def test_a_record_with_a_reused_sequence_number_is_acknowledged_and_lost(parts: ServiceSet, name: str) -> None:
+    kafka = parts.get(KafkaService)
+    with socket.create_connection(split_host_port(kafka.hosts), TIMEOUT_S) as broker, broker.makefile("rb") as stream:
+        for value in (b"apples", b"pears"):
+            batch = build([Record(None, value, 1000)], producer_id=7 << 40, producer_epoch=0, base_sequence=0)
+            topics = [{"name": name, "partition_data": [{"index": 0, "records": bytes(batch)}]}]
+            broker.sendall(
+                encode_request(Api.PRODUCE, 7, 1, "", {"acks": -1, "timeout_ms": 60_000, "topic_data": topics})
+            )
+            response = decode_response(Api.PRODUCE, 7, stream.read(int.from_bytes(stream.read(4))))[1]
+            (row,) = response["responses"][0]["partition_responses"]
+            assert (row["error_code"], row["base_offset"]) == (0, 1)
+    assert [record.value for record in kafka.records(name)] == [b"record", b"apples"]
 
 
 def test_a_write_after_the_sessions_expiry_is_not_executed(parts: ServiceSet, client: KazooClient) -> None:
