@@ -51,9 +51,9 @@ _ONLY_AN_ERROR: Final = re.compile(
     r"|Received promise rejected|Received unexpected error"
 )
 """Assertions that only say that a call has failed."""
-_EXCEPTION: Final = re.compile(
-    r"\A[\w.$]+(?: \[\w+\])?(?::|$)|\Acalled `|^code: 'ERR_|\A.*: [A-Z]\w*(?: \{|\()", re.MULTILINE
-)
+_DIED: Final = re.compile(r"^signal: 'SIG|\A'test failed'|worker process .* was terminated", re.MULTILINE)
+"""The report of a test whose process has ended without a result."""
+_RUST_ERROR: Final = re.compile(r"called `|.*: [A-Z]\w*(?: \{|\()")
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
 _GO_ERROR: Final = re.compile(r"\berr(?:or)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
@@ -64,7 +64,7 @@ def classify(output: str) -> tuple[Outcome, str]:
     output = _COLOR.sub("", output) + "\n"
     found = list(_go(output)) if re.search(r"^ *--- FAIL: ", output, re.MULTILINE) else []
     for report in _REPORTS:
-        found = found or [_verdict(text) for text in re.findall(report, output, re.MULTILINE)]
+        found = found or [_verdict(text, report) for text in re.findall(report, output, re.MULTILINE)]
     if not found:
         crashes = [match for crash in _CRASHES for match in re.finditer(crash, output, re.MULTILINE)]
         fatal = [match for match in crashes if match.re.groups == 1 or not match[1]]
@@ -72,7 +72,7 @@ def classify(output: str) -> tuple[Outcome, str]:
             # An assertion inside a library is that library's error.
             frames = re.findall(r'File "(.*)", line', last[0])
             in_library = frames and re.search(r"-packages/(?!.*(?:test|assert))", frames[-1])
-            found = [(Outcome.ERROR, last["text"].strip()) if in_library else _verdict(last["text"])]
+            found = [(Outcome.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)]
     for outcome in (Outcome.ASSERTION_FAILED, Outcome.ERROR):
         for verdict in found:
             if verdict[0] is outcome:
@@ -85,13 +85,15 @@ def tail(output: str) -> str:
     return "\n".join([line for line in _COLOR.sub("", output).splitlines() if line.strip()][-_LINES:])
 
 
-def _verdict(text: str) -> tuple[Outcome, str]:
+def _verdict(text: str, source: str) -> tuple[Outcome, str]:
+    """Return the verdict on the failure that the expression ``source`` has found."""
     text = dedent(re.sub(r"(?m)^E ", "", text)).strip()
     if _ASSERTION.search(text):
         outcome = Outcome.ERROR if _ONLY_AN_ERROR.search(text) else Outcome.ASSERTION_FAILED
+    elif _DIED.search(text) or ("panicked" in source and not _RUST_ERROR.match(text)):
+        outcome = Outcome.UNCLASSIFIED  # Rust prints the message of an assert! like that of any panic.
     else:
-        died = re.search(r"^signal: 'SIG|\A'test failed'", text, re.MULTILINE)
-        outcome = Outcome.ERROR if _EXCEPTION.search(text) and not died else Outcome.UNCLASSIFIED
+        outcome = Outcome.ERROR
     return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
 
 
@@ -103,17 +105,16 @@ def head(text: str) -> str:
 def _go(output: str) -> Iterator[tuple[Outcome, str]]:
     """Yield the first failure. A Go test continues after one, so a later comparison may only be its consequence.
 
-    ``t.Fatal(err)`` and ``t.Errorf`` print alike. Only the conventional "got …, want …" is taken for an assertion.
+    ``t.Log``, ``t.Error(err)`` and ``t.Errorf`` print alike. So without testify, only the conventional "got …, want …"
+    is taken for an assertion, and only if no other message precedes it.
     """
-    for message in _GO_MESSAGE.findall(output):
+    for position, message in enumerate(_GO_MESSAGE.findall(output)):
         if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
             text = head(re.sub(r"(?m)^\s+", "", testify[1]))
             is_error = _ONLY_AN_ERROR.search(text) or re.match(r"Expected nil, but got: .*(?i:err)", text)
             yield Outcome.ERROR if is_error else Outcome.ASSERTION_FAILED, text
             return
-        if _GO_ERROR.search(message):
-            yield Outcome.UNCLASSIFIED, head(message)
-            return
-        if _GO_COMPARISON.search(message):
-            yield Outcome.ASSERTION_FAILED, head(message)
+        if _GO_ERROR.search(message) or _GO_COMPARISON.search(message):
+            is_certain = position == 0 and not _GO_ERROR.search(message)
+            yield Outcome.ASSERTION_FAILED if is_certain else Outcome.UNCLASSIFIED, head(message)
             return

@@ -74,7 +74,8 @@ class Fault(NamedTuple):
         return {"service": service, "operation": operation, **self.action, **selection}
 
     def __str__(self) -> str:
-        return f"{self.action.get('error', self.kind.value)} at {self.target} #{self.skip + 1}"
+        what = f"error {self.action['error']}" if "error" in self.action else self.kind.value
+        return f"{what} at {self.target} #{self.skip + 1}"
 
 
 def faults(recordings: Sequence[Run], *, all_requests: bool, late: float) -> list[Fault]:

@@ -183,9 +183,10 @@ class _Search:
             return None
         if not run.fired and fault.earlier:
             return self._try(fault._replace(skip=fault.earlier[0], earlier=fault.earlier[1:]))
-        # Behind a launcher such as `go test`, the test is a child too. Only its silent death shows that.
+        # Behind a launcher such as `go test`, the test is a child too. Only its silent death, without a restart, shows
+        # that.
         if fault.kind in plan.KILLS and run.fired and run.outcome is Outcome.UNCLASSIFIED:
-            self._kills_the_test |= len({request.pid for request in recordings[0].requests}) == 1
+            self._kills_the_test |= len({request.pid for request in run.requests}) == 1
         states = [recording.state for recording in recordings if recording.state is not None]
         if run.fired and run.outcome is Outcome.PASSED and states and run.state is not None:
             return Trial(fault, run._replace(state=None), state.compare(states, run.state))
