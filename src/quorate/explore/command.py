@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from quorate.explore import failures, pytest_verdict, state
 from quorate.explore.process import KeptProcess
-from quorate.explore.subject import Outcome, RuleFields, Run
+from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.testing.parts import ServiceSet
 
 
@@ -46,21 +46,21 @@ class Command:
             )
             if status == 0:
                 parts.control.request("remove_rules", id=None)
-                return Run(Outcome.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
+                return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
             if status is None:
-                outcome, failure = Outcome.STALLED, f"It was still running after {limit:.0f} s."
+                outcome, failure = Ending.STALLED, f"It was still running after {limit:.0f} s."
             else:
                 outcome, failure = self._verdict(status, output, folder)
             return Run(outcome, failure, requests, fired, duration, None, process.pid)
 
-    def _verdict(self, status: int, output: str, folder: str) -> tuple[Outcome, str]:
+    def _verdict(self, status: int, output: str, folder: str) -> tuple[Ending, str]:
         if status < 0:  # The last traceback is not that of the command.
-            outcome, failure = Outcome.UNCLASSIFIED, ""
+            outcome, failure = Ending.UNCLASSIFIED, ""
         else:
             outcome, failure = pytest_verdict.read(folder) or failures.classify(output)
         failure = failure or (f"Signal {-status} ended it." if status < 0 else f"It exited with {status}.")
         if self.assertion_pattern and (match := self.assertion_pattern.search(output)):
-            return Outcome.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
+            return Ending.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
         if self.assertion_pattern or self.assertion_status is not None:
-            return Outcome.ASSERTION_FAILED if status == self.assertion_status else Outcome.ERROR, failure
+            return Ending.ASSERTION_FAILED if status == self.assertion_status else Ending.ERROR, failure
         return outcome, failure

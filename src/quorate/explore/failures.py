@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from textwrap import dedent
 from typing import Final
 
-from quorate.explore.subject import Outcome
+from quorate.explore.subject import Ending
 
 _LINES: Final = 8
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
@@ -59,7 +59,7 @@ _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expe
 _GO_ERROR: Final = re.compile(r"\berr(?:or)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
 
 
-def classify(output: str) -> tuple[Outcome, str]:
+def classify(output: str) -> tuple[Ending, str]:
     """Return the outcome of a command that has failed with this output, and the lines that show it."""
     output = _COLOR.sub("", output) + "\n"
     found = list(_go(output)) if re.search(r"^ *--- FAIL: ", output, re.MULTILINE) else []
@@ -72,12 +72,12 @@ def classify(output: str) -> tuple[Outcome, str]:
             # An assertion inside a library is that library's error.
             frames = re.findall(r'File "(.*)", line', last[0])
             in_library = frames and re.search(r"-packages/(?!.*(?:test|assert))", frames[-1])
-            found = [(Outcome.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)]
-    for outcome in (Outcome.ASSERTION_FAILED, Outcome.ERROR):
+            found = [(Ending.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)]
+    for outcome in (Ending.ASSERTION_FAILED, Ending.ERROR):
         for verdict in found:
             if verdict[0] is outcome:
                 return verdict
-    return found[0] if found else (Outcome.UNCLASSIFIED, tail(output))
+    return found[0] if found else (Ending.UNCLASSIFIED, tail(output))
 
 
 def tail(output: str) -> str:
@@ -85,15 +85,15 @@ def tail(output: str) -> str:
     return "\n".join([line for line in _COLOR.sub("", output).splitlines() if line.strip()][-_LINES:])
 
 
-def _verdict(text: str, source: str) -> tuple[Outcome, str]:
+def _verdict(text: str, source: str) -> tuple[Ending, str]:
     """Return the verdict on the failure that the expression ``source`` has found."""
     text = dedent(re.sub(r"(?m)^E ", "", text)).strip()
     if _ASSERTION.search(text):
-        outcome = Outcome.ERROR if _ONLY_AN_ERROR.search(text) else Outcome.ASSERTION_FAILED
+        outcome = Ending.ERROR if _ONLY_AN_ERROR.search(text) else Ending.ASSERTION_FAILED
     elif _DIED.search(text) or ("panicked" in source and not _RUST_ERROR.match(text)):
-        outcome = Outcome.UNCLASSIFIED  # Rust prints the message of an assert! like that of any panic.
+        outcome = Ending.UNCLASSIFIED  # Rust prints the message of an assert! like that of any panic.
     else:
-        outcome = Outcome.ERROR
+        outcome = Ending.ERROR
     return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
 
 
@@ -102,7 +102,7 @@ def head(text: str) -> str:
     return "\n".join([line for line in text.splitlines() if line.strip()][:_LINES])
 
 
-def _go(output: str) -> Iterator[tuple[Outcome, str]]:
+def _go(output: str) -> Iterator[tuple[Ending, str]]:
     """Yield the first failure. A Go test continues after one, so a later comparison may only be its consequence.
 
     ``t.Log``, ``t.Error(err)`` and ``t.Errorf`` print alike. So without testify, only the conventional "got …, want …"
@@ -112,9 +112,9 @@ def _go(output: str) -> Iterator[tuple[Outcome, str]]:
         if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
             text = head(re.sub(r"(?m)^\s+", "", testify[1]))
             is_error = _ONLY_AN_ERROR.search(text) or re.match(r"Expected nil, but got: .*(?i:err)", text)
-            yield Outcome.ERROR if is_error else Outcome.ASSERTION_FAILED, text
+            yield Ending.ERROR if is_error else Ending.ASSERTION_FAILED, text
             return
         if _GO_ERROR.search(message) or _GO_COMPARISON.search(message):
             is_certain = position == 0 and not _GO_ERROR.search(message)
-            yield Outcome.ASSERTION_FAILED if is_certain else Outcome.UNCLASSIFIED, head(message)
+            yield Ending.ASSERTION_FAILED if is_certain else Ending.UNCLASSIFIED, head(message)
             return

@@ -95,14 +95,15 @@ def faults(recordings: Sequence[Run], *, all_requests: bool, late: float) -> lis
                 if request.names.get("key"):  # Consul's path only repeats the key.
                     names = [pair for pair in names if pair[0] != "path"]
                 target = Target(request.service, request.operation, tuple(names))
-                found[target, from_worker(run, request)][number].add(id(request))
+                found[target, _from_worker(run, request)][number].add(id(request))
     planned: dict[tuple[Kind, Target, int], Fault] = {}
-    for (target, is_worker), chosen in found.items():
+    for (target, _), chosen in found.items():
         for kind, action in _actions(target, late):
-            if (kind in KILLS and not is_worker) or (kind is Kind.LOST_REQUEST and not all_requests):
+            if kind is Kind.LOST_REQUEST and not all_requests:
                 continue
             counts = [_skips(run, ids, target, kind) for run, ids in zip(recordings, chosen, strict=True) if ids]
-            skips = min(counts, key=lambda skips: (len(skips), skips))
+            if not (skips := min(counts, key=lambda skips: (len(skips), skips))):
+                continue
             ends = {0} if kind is Kind.LATE_RESPONSE else {0, len(skips) - 1}
             for index in range(len(skips)) if all_requests else sorted(ends):
                 earlier = () if all_requests else skips[1:index][::-1][:2]
@@ -110,15 +111,33 @@ def faults(recordings: Sequence[Run], *, all_requests: bool, late: float) -> lis
     return sorted(planned.values(), key=lambda fault: list(Kind).index(fault.kind))
 
 
-def from_worker(run: Run, request: LoggedRequest) -> bool:
+def _from_worker(run: Run, request: LoggedRequest) -> bool:
     """Return whether the sender is known, and is not the test's own process."""
     return request.pid not in (0, run.pid)
 
 
 def _skips(run: Run, chosen: set[int], target: Target, kind: Kind) -> list[int]:
     """Return the values of ``skip`` that select the chosen requests. A rule counts the others that it matches too."""
-    counted = [one for one in run.requests if target.matches(one) and (kind not in KILLS or from_worker(run, one))]
+    requests = _with_session(run) if kind is Kind.EXPIRY else run.requests
+    counted = [one for one in requests if target.matches(one) and (kind not in KILLS or _from_worker(run, one))]
     return [index for index, request in enumerate(counted) if id(request) in chosen]
+
+
+def _with_session(run: Run) -> Iterator[LoggedRequest]:
+    """Yield the requests whose sender has a session or a group membership. Only these count for ``expire``."""
+    holders = set()
+    for request in run.requests:
+        names = request.names
+        holder = request.service, request.pid, *names.get("group", ())
+        if (
+            request.service == "zookeeper"
+            or request.operation in ("JoinGroup", "ConsumerGroupHeartbeat")
+            or {"acquire", "release"} & set(names.get("query", ()))
+            or any(path.startswith("/v1/session/renew/") for path in names.get("path", ()))
+        ):
+            holders.add(holder)
+        if holder in holders:
+            yield request
 
 
 def _actions(target: Target, late: float) -> Iterator[tuple[Kind, RuleFields]]:

@@ -31,7 +31,7 @@ class KeptProcess:
                 end.setblocking(True)
             self._keeper = subprocess.Popen(
                 [sys.executable, "-P", "-m", "quorate.explore.keeper", *words],
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=self._output,
                 stderr=subprocess.STDOUT,
                 env=environment,

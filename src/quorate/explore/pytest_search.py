@@ -24,7 +24,7 @@ from quorate.explore import failures, pytest_verdict, report, state
 from quorate.explore.process import KeptProcess
 from quorate.explore.pytest_run import ORDER
 from quorate.explore.search import Options, search
-from quorate.explore.subject import Outcome, RuleFields, Run
+from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.runtime.process import syscalls
 from quorate.testing import Cluster
 from quorate.testing.specs import Spec
@@ -86,21 +86,21 @@ class _Test:
             if verdict := pytest_verdict.read(folder):
                 outcome, failure = verdict
             elif status is None:
-                outcome, failure = Outcome.STALLED, f"It was still running after {limit:.0f} s."
+                outcome, failure = Ending.STALLED, f"It was still running after {limit:.0f} s."
             else:
                 ending = f"Signal {-status} ended pytest." if status < 0 else f"pytest exited with {status}."
-                outcome, failure = Outcome.ERROR, f"{ending}\n{failures.tail(output)}"
-            if "skipped" in facts and outcome is not Outcome.ASSERTION_FAILED:
+                outcome, failure = Ending.ERROR, f"{ending}\n{failures.tail(output)}"
+            if "skipped" in facts and outcome is not Ending.ASSERTION_FAILED:
                 if not rule:
                     raise _SkippedError(facts["skipped"])
-                outcome, failure = Outcome.ERROR, f"Skipped: {facts['skipped']}"
+                outcome, failure = Ending.ERROR, f"Skipped: {facts['skipped']}"
             logs = [(parts, parts.control.requests()) for parts in map(Cluster._running, clusters.values())]
             began, ended = facts.get("began", time.time()), facts.get("ended", time.time())
             requests = [one for _, log in logs for one in log if began <= one.time <= ended]
             requests.sort(key=lambda one: one.time)
             # A run that did not reach its end has left its rule.
             fired = facts.get("fired", any(row["fired"] for parts, _ in logs for row in parts.control.request("rules")))
-            states = [state.capture(parts, log) for parts, log in logs if outcome is Outcome.PASSED]
+            states = [state.capture(parts, log) for parts, log in logs if outcome is Ending.PASSED]
             final = state.State(*([one for each in column for one in each] for column in zip(*states, strict=True)))
             return Run(outcome, failure, requests, fired, duration, final, process.pid)
 

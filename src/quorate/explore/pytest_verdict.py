@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from quorate.explore.subject import Outcome
+from quorate.explore.subject import Ending
 
-_BY_PRIORITY = (Outcome.ASSERTION_FAILED, Outcome.STALLED, Outcome.ERROR, Outcome.PASSED)
+_BY_PRIORITY = (Ending.ASSERTION_FAILED, Ending.STALLED, Ending.ERROR, Ending.PASSED)
 
 
 def environment(folder: str) -> dict[str, str]:
@@ -21,10 +21,10 @@ def reports(folder: str) -> list[dict[str, Any]]:
     return [json.loads(line) for text in texts for line in text.split("\n")[:-1]]
 
 
-def read(folder: str) -> tuple[Outcome, str] | None:
+def read(folder: str) -> tuple[Ending, str] | None:
     """Return the worst outcome of any test, and its description. It is None if pytest did not run to its end.
 
     A failed assertion counts even then, because the test's clients may keep pytest from ending.
     """
-    found = [(Outcome[one["outcome"]], one["failure"]) for one in reports(folder) if "outcome" in one]
+    found = [(Ending[one["outcome"]], one["failure"]) for one in reports(folder) if "outcome" in one]
     return min(found, key=lambda one: _BY_PRIORITY.index(one[0]), default=None)

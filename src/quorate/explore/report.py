@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 from quorate.common.text_table import aligned, printable
 from quorate.explore.plan import EXECUTED, KILLS, Fault, Kind
 from quorate.explore.search import Finding, Result, Trial
-from quorate.explore.subject import Outcome
+from quorate.explore.subject import Ending
 from quorate.faults import rule_text
 from quorate.faults.request_log import LoggedRequest
 
@@ -91,7 +91,7 @@ def _matters(request: LoggedRequest) -> bool:
 
 
 def _remarks(result: Result) -> Iterator[str]:
-    def having(outcome: Outcome) -> list[Trial]:
+    def having(outcome: Ending) -> list[Trial]:
         return [trial for trial in result.trials if trial.ended(outcome)]
 
     def failures(trials: Iterable[Trial]) -> list[str]:
@@ -104,12 +104,12 @@ def _remarks(result: Result) -> Iterator[str]:
     yield _list("Warning: an assertion failed, but no replay has repeated that:", failures(result.unconfirmed))
     yield _list(
         "Warning: the test failed although its fault was not reached. It may be flaky:",
-        failures(trial for trial in result.trials if not trial.run.fired and trial.run.outcome is not Outcome.PASSED),
+        failures(trial for trial in result.trials if not trial.run.fired and trial.run.outcome is not Ending.PASSED),
     )
     yield _list(
         "Warning: these failures could not be classified, and may be wrong outcomes. "
         "See --assertion-pattern and --assertion-status:",
-        _grouped((trial.run.failure, trial) for trial in having(Outcome.UNCLASSIFIED)),
+        _grouped((trial.run.failure, trial) for trial in having(Ending.UNCLASSIFIED)),
     )
     yield _list(
         "Stalled:",
@@ -117,12 +117,12 @@ def _remarks(result: Result) -> Iterator[str]:
             "\n    ".join(
                 [f"{trial.fault}. {trial.run.failure} Its last requests:", *map(str, trial.run.requests[-3:])]
             )
-            for trial in having(Outcome.STALLED)
+            for trial in having(Ending.STALLED)
         ],
     )
     yield _list(
         "Not retried (the error surfaced, which is safe):",
-        failures(trial for trial in having(Outcome.ERROR) if trial.fault.kind not in (Kind.PERMANENT, *KILLS)),
+        failures(trial for trial in having(Ending.ERROR) if trial.fault.kind not in (Kind.PERMANENT, *KILLS)),
     )
 
 
@@ -185,8 +185,8 @@ def _cases(result: Result, pytest: bool) -> Iterator[tuple[str, float, str, str,
         name, seconds = str(trial.fault), trial.run.duration
         if finding := found.get(name):
             yield name, seconds, "failure", trial.run.failure.partition("\n")[0], _finding(result, finding, pytest)
-        elif trial.ended(Outcome.PASSED) or trial.ended(Outcome.ERROR):
+        elif trial.ended(Ending.PASSED) or trial.ended(Ending.ERROR):
             yield name, seconds, "", "", ""
         else:
-            reason = "not repeated" if trial.ended(Outcome.ASSERTION_FAILED) else trial.verdict
+            reason = "not repeated" if trial.ended(Ending.ASSERTION_FAILED) else trial.verdict
             yield name, seconds, "skipped", reason, trial.run.failure

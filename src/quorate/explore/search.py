@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.explore import plan, state
 from quorate.explore.plan import Fault, Kind
-from quorate.explore.subject import Outcome, Run, Subject
+from quorate.explore.subject import Ending, Run, Subject
 
 _RECORDING_LIMIT: Final = 600.0
 _REPLAYS: Final = 3
@@ -45,7 +45,7 @@ class Trial(NamedTuple):
     def verdict(self) -> str:
         return self.run.outcome.value if self.run.fired else "not reached"
 
-    def ended(self, outcome: Outcome) -> bool:
+    def ended(self, outcome: Ending) -> bool:
         """Return whether the fault happened, and the run had this outcome."""
         return self.run.fired and self.run.outcome is outcome
 
@@ -61,7 +61,7 @@ class Finding(NamedTuple):
 
 @dataclass
 class Result:
-    """What a search has tried and found."""
+    """The runs and the findings of a search."""
 
     name: str
     error: str = ""
@@ -125,7 +125,7 @@ class _Search:
         result = self._result
         self._progress("recording the test without faults")
         result.recordings = [first := self._run()]
-        if first.outcome is not Outcome.PASSED:
+        if first.outcome is not Ending.PASSED:
             result.error = f"The test fails without any fault, so it cannot be searched.\n{first.failure}"
             return
         if not first.requests:
@@ -134,13 +134,13 @@ class _Search:
         self._limit = self._options.limit or 20 + self._options.late + 5 * first.duration
         if self._jobs > 1:
             pair = list(self._each(self._run, [None, None]))
-            if all(run.outcome is Outcome.PASSED for run in pair):
+            if all(run.outcome is Ending.PASSED for run in pair):
                 result.recordings += pair
                 return
             self._jobs = 1
             result.notes.append("Two runs at once failed, so one ran at a time. They may share a file or a port.")
         result.recordings.append(second := self._run())
-        if second.outcome is not Outcome.PASSED:
+        if second.outcome is not Ending.PASSED:
             result.error = (
                 "The test passed once, and then failed without any fault. It is flaky, or it depends on data that an "
                 f"earlier run has left.\n{second.failure}"
@@ -175,7 +175,7 @@ class _Search:
         """Return the fault's trial, or None if there is no time for it."""
         options, recordings = self._options, self._result.recordings
         if self._kills_the_test and fault.kind in plan.KILLS:
-            return Trial(fault, Run(Outcome.UNCLASSIFIED))
+            return Trial(fault, Run(Ending.UNCLASSIFIED))
         if options.stopped() or 0 < options.budget < time.monotonic() - self._started:
             return None
         run = self._run(fault)
@@ -185,10 +185,10 @@ class _Search:
             return self._try(fault._replace(skip=fault.earlier[0], earlier=fault.earlier[1:]))
         # Behind a launcher such as `go test`, the test is a child too. Only its silent death, without a restart, shows
         # that.
-        if fault.kind in plan.KILLS and run.fired and run.outcome is Outcome.UNCLASSIFIED:
+        if fault.kind in plan.KILLS and run.fired and run.outcome is Ending.UNCLASSIFIED:
             self._kills_the_test |= len({request.pid for request in run.requests}) == 1
         states = [recording.state for recording in recordings if recording.state is not None]
-        if run.fired and run.outcome is Outcome.PASSED and states and run.state is not None:
+        if run.fired and run.outcome is Ending.PASSED and states and run.state is not None:
             return Trial(fault, run._replace(state=None), state.compare(states, run.state))
         return Trial(fault, run)
 
@@ -197,7 +197,7 @@ class _Search:
         result = self._result
         causes: dict[object, list[Trial]] = {}
         for trial in result.trials:
-            if trial.ended(Outcome.ASSERTION_FAILED):
+            if trial.ended(Ending.ASSERTION_FAILED):
                 causes.setdefault((trial.fault.target, trial.fault.kind in plan.EXECUTED), []).append(trial)
         for trials in causes.values():
             if finding := self._replay(trials):
@@ -206,7 +206,7 @@ class _Search:
                 result.unconfirmed += trials
         if result.findings and not self._options.stopped():
             self._progress("checking that the test still passes without faults")
-            if (run := self._run()).outcome is not Outcome.PASSED and not self._options.stopped():
+            if (run := self._run()).outcome is not Ending.PASSED and not self._options.stopped():
                 result.findings.clear()
                 result.error = (
                     "The test no longer passes without faults, so its failures prove nothing. It is flaky, or it "
@@ -218,6 +218,6 @@ class _Search:
             if self._options.stopped():
                 break
             self._progress(f"replaying: {trial.fault}")
-            if (replay := Trial(trial.fault, self._run(trial.fault))).ended(Outcome.ASSERTION_FAILED):
+            if (replay := Trial(trial.fault, self._run(trial.fault))).ended(Ending.ASSERTION_FAILED):
                 return Finding(replay, [other for other in trials if other is not trial])
         return None

@@ -11,8 +11,8 @@ RuleFields = Mapping[str, object]
 """The fields of the control request ``add_rule``."""
 
 
-class Outcome(Enum):
-    """How a run ended."""
+class Ending(Enum):
+    """The ways in which a run can end."""
 
     PASSED = "passed"
     ASSERTION_FAILED = "wrong outcome"
@@ -25,7 +25,7 @@ class Outcome(Enum):
 class Run(NamedTuple):
     """One run of a test, from an empty cluster."""
 
-    outcome: Outcome
+    outcome: Ending
     failure: str = ""
     """A few lines that describe the failure. The first is its summary, such as ``AssertionError: 70``."""
     requests: Sequence[LoggedRequest] = ()

@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 from quorate.explore import pytest_verdict
-from quorate.explore.subject import Outcome
+from quorate.explore.subject import Ending
 
 pytestmark = pytest.mark.slow
 
@@ -150,4 +150,4 @@ def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
     for line, start in zip(found, [*cases.values(), "ERROR AssertionError"], strict=True):
         assert line.startswith(start)
     failure = "AssertionError: assert 1 == 2\nin test_app.py::test_0, line 3"
-    assert pytest_verdict.read(str(folder)) == (Outcome.ASSERTION_FAILED, failure)
+    assert pytest_verdict.read(str(folder)) == (Ending.ASSERTION_FAILED, failure)

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from quorate.explore.failures import classify
-from quorate.explore.subject import Outcome
+from quorate.explore.subject import Ending
 
 OUTPUTS = sorted((Path(__file__).parent / "outputs").iterdir())
 
 
 @pytest.mark.parametrize("path", OUTPUTS, ids=[path.stem for path in OUTPUTS])
 def test_real_output(path: Path) -> None:
-    expected = Outcome.ASSERTION_FAILED if ".assertion" in path.name else Outcome.ERROR
+    expected = Ending.ASSERTION_FAILED if ".assertion" in path.name else Ending.ERROR
     outcome, text = classify(path.read_text("utf-8"))
-    assert outcome is (Outcome.UNCLASSIFIED if path.stem == "go.error" else expected), text
+    assert outcome is (Ending.UNCLASSIFIED if path.stem == "go.error" else expected), text
     assert "worker" not in text
 
 
@@ -32,9 +32,9 @@ def test_real_output(path: Path) -> None:
     ],
 )
 def test_what_could_be_either_is_not_classified(output: str) -> None:
-    assert classify(output)[0] is Outcome.UNCLASSIFIED
+    assert classify(output)[0] is Ending.UNCLASSIFIED
 
 
 def test_an_assertion_in_a_library_is_an_error() -> None:
     output = 'Traceback (most recent call last):\n  File "/site-packages/client/io.py", line 1, in f\nAssertionError\n'
-    assert classify(output)[0] is Outcome.ERROR
+    assert classify(output)[0] is Ending.ERROR

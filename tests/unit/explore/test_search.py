@@ -11,7 +11,7 @@ import pytest
 from quorate.explore import plan, report
 from quorate.explore.plan import Fault, Kind, Target
 from quorate.explore.search import Options, Result, search
-from quorate.explore.subject import Outcome, RuleFields, Run
+from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.faults.request_log import LoggedRequest
 
 TEST, WORKER = 10, 11
@@ -25,7 +25,7 @@ def request(operation: str, path: str, outcome: str = "", pid: int = TEST) -> Lo
 def planned(
     *recordings: Sequence[LoggedRequest], kind: Kind = Kind.LOST_RESPONSE, everything: bool = False
 ) -> list[str]:
-    runs = [Run(Outcome.PASSED, requests=requests, pid=TEST) for requests in recordings]
+    runs = [Run(Ending.PASSED, requests=requests, pid=TEST) for requests in recordings]
     faults = plan.faults(runs, all_requests=everything, late=1)
     return [str(fault).partition("zookeeper ")[2] for fault in faults if fault.kind is kind]
 
@@ -60,12 +60,21 @@ def test_only_workers_are_killed_and_counted() -> None:
     assert "setData path=/a #2" in planned(requests)
 
 
+def test_only_a_sender_with_a_session_gets_an_expiry() -> None:
+    def put(**names: list[str]) -> LoggedRequest:
+        return request("PUT", "")._replace(service="consul", names=names)
+
+    run = Run(Ending.PASSED, requests=[put(key=["a"]), put(key=["lock"], query=["acquire"]), put(key=["a"])], pid=TEST)
+    faults = [fault for fault in plan.faults([run], all_requests=False, late=1) if fault.kind is Kind.EXPIRY]
+    assert [(fault.rule["key"], fault.skip) for fault in faults] == [("a", 0), ("lock", 0)]
+
+
 class Scripted:
     """A test with four writes. ``behavior`` gets each rule, and returns the outcome, or None if it does not fire."""
 
     name = "a test"
 
-    def __init__(self, behavior: Callable[[RuleFields], Outcome | None], pid: int = TEST) -> None:
+    def __init__(self, behavior: Callable[[RuleFields], Ending | None], pid: int = TEST) -> None:
         self.behavior = behavior
         self.requests = [request("setData", "/a", pid=pid)] * 4
         self.rules: list[RuleFields] = []
@@ -74,15 +83,15 @@ class Scripted:
         self.rules.append(rule or {})
         outcome = self.behavior(rule or {})
         fired = bool(rule and outcome)
-        return Run(outcome or Outcome.PASSED, "AssertionError: \x1b<4>", self.requests, fired, 0.1, None, TEST)
+        return Run(outcome or Ending.PASSED, "AssertionError: \x1b<4>", self.requests, fired, 0.1, None, TEST)
 
 
 def searched(subject: Scripted, options: Options | None = None) -> Result:
     return search(subject, options or Options(), lambda line: None)
 
 
-def fails_at(*actions: str, outcome: Outcome = Outcome.ASSERTION_FAILED) -> Callable[[RuleFields], Outcome]:
-    return lambda rule: outcome if rule.get("action") in actions else Outcome.PASSED
+def fails_at(*actions: str, outcome: Ending = Ending.ASSERTION_FAILED) -> Callable[[RuleFields], Ending]:
+    return lambda rule: outcome if rule.get("action") in actions else Ending.PASSED
 
 
 def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None:
@@ -97,24 +106,24 @@ def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None
 
 @pytest.mark.parametrize(
     ("outcome", "heading"),
-    [(Outcome.ERROR, "Not retried"), (Outcome.STALLED, "Stalled"), (Outcome.UNCLASSIFIED, "could not be classified")],
+    [(Ending.ERROR, "Not retried"), (Ending.STALLED, "Stalled"), (Ending.UNCLASSIFIED, "could not be classified")],
 )
-def test_other_failures_are_listed_but_are_no_finding(outcome: Outcome, heading: str) -> None:
+def test_other_failures_are_listed_but_are_no_finding(outcome: Ending, heading: str) -> None:
     result = searched(Scripted(fails_at("drop_response", outcome=outcome)))
     assert not result.findings
     assert heading in report.render(result, pytest=False)
 
 
 def test_a_failure_that_does_not_recur_is_no_finding() -> None:
-    outcomes = iter([Outcome.PASSED, Outcome.PASSED, Outcome.ASSERTION_FAILED])
-    result = searched(Scripted(lambda rule: next(outcomes, Outcome.PASSED)))
+    outcomes = iter([Ending.PASSED, Ending.PASSED, Ending.ASSERTION_FAILED])
+    result = searched(Scripted(lambda rule: next(outcomes, Ending.PASSED)))
     assert (len(result.findings), len(result.unconfirmed)) == (0, 1)
 
 
 @pytest.mark.parametrize(("passes", "error"), [(0, "fails without any fault"), (1, "passed once"), (3, "no longer")])
 def test_a_test_that_fails_without_faults_is_an_error(passes: int, error: str) -> None:
-    outcomes = iter([Outcome.PASSED] * passes)
-    result = searched(Scripted(lambda rule: next(outcomes, Outcome.ASSERTION_FAILED)))
+    outcomes = iter([Ending.PASSED] * passes)
+    result = searched(Scripted(lambda rule: next(outcomes, Ending.ASSERTION_FAILED)))
     assert error in result.error
     assert not result.findings
 
@@ -126,16 +135,14 @@ def test_a_test_without_requests_is_an_error() -> None:
 
 
 def test_a_fault_that_is_not_reached_moves_to_an_earlier_request_and_never_passes() -> None:
-    result = searched(Scripted(lambda rule: None if rule.get("skip") == 3 or "ms" in rule else Outcome.PASSED))
+    result = searched(Scripted(lambda rule: None if rule.get("skip") == 3 or "ms" in rule else Ending.PASSED))
     assert [trial.fault.skip for trial in result.trials if trial.fault.kind is Kind.LOST_RESPONSE] == [0, 2]
     assert result.trials[-1].verdict == "not reached"
 
 
 def test_runs_that_collide_fall_back_to_one_job() -> None:
     caller = threading.current_thread()
-    subject = Scripted(
-        lambda rule: Outcome.PASSED if threading.current_thread() is caller else Outcome.ASSERTION_FAILED
-    )
+    subject = Scripted(lambda rule: Ending.PASSED if threading.current_thread() is caller else Ending.ASSERTION_FAILED)
     result = searched(subject, Options(jobs=4))
     assert {trial.verdict for trial in result.trials} == {"passed"}
     assert "one ran at a time" in result.notes[0]
@@ -148,7 +155,7 @@ def test_the_budget_ends_the_search() -> None:
 
 
 def test_a_test_behind_a_launcher_is_killed_only_once() -> None:
-    result = searched(subject := Scripted(fails_at("kill_client", outcome=Outcome.UNCLASSIFIED), pid=WORKER))
+    result = searched(subject := Scripted(fails_at("kill_client", outcome=Ending.UNCLASSIFIED), pid=WORKER))
     assert [rule.get("action") for rule in subject.rules].count("kill_client") == 1
     assert {trial.verdict for trial in result.trials} == {"passed"}
 
