@@ -102,8 +102,9 @@ class Client:
         timeout: float = 5.0,
         tls: ssl.SSLContext | None = None,
         key: str | os.PathLike[str] = "",
+        name: str = "",
     ) -> None:
-        self._inner = aio.Client(addresses, timeout=timeout, tls=tls, key=key)
+        self._inner = aio.Client(addresses, timeout=timeout, tls=tls, key=key, name=name)
         self._thread = LoopThread("quorate-kv-client", partial(RequestRejectedError, "this client is closed"))
         self.coordinator = CoordinatorClient(self._inner.coordinator, self._thread)
 
