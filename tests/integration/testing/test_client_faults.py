@@ -118,7 +118,7 @@ def test_a_commit_after_a_rebalance_is_refused(parts: ServiceSet, name: str, pro
         record = consumer.poll(TIMEOUT_S)
         assert record is not None
         with kafka.faults.expire("OffsetCommit", group=name), pytest.raises(KafkaException) as raised:
-            consumer.commit(record, asynchronous=False)
+            consumer.commit(message=record, asynchronous=False)
         assert raised.value.args[0].code() == KafkaError.UNKNOWN_MEMBER_ID
         assert consumer.committed([TopicPartition(name, 0)], TIMEOUT_S)[0].offset < 0
 

@@ -76,6 +76,7 @@ class ReplicaHost(Protocol):
     traffic: BrokerTopicStats
     deadlines: Purgatory
     stopped: bool
+    trust_sequences: bool
     stored: Callable[["PartitionReplica"], None]
     recovered: Callable[[], None]
 
