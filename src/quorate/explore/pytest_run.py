@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 
 if TYPE_CHECKING:
@@ -22,8 +23,8 @@ ORDER: Final = "order.json"
 _CLIENTS: Final = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "redis", "valkey", "quorate")
 """The packages whose own assertions are errors of a client, and no verdict of the test."""
 _LINES: Final = 8
-_EXIT_SECONDS: Final = 1.0
-"""How long the threads that a test has left behind may delay the end of its process."""
+_EXIT_DELAY: Final = 1 * SECOND
+"""The longest time by which a test's leftover threads may delay the end of its process."""
 
 
 def plugin(folder: str) -> "Reporter":
@@ -40,7 +41,7 @@ class Reporter:
 
     def _write(self, **report: object) -> None:
         with self._path.open("a", encoding="utf-8") as file:
-            file.write(json.dumps(report) + "\n")
+            file.write(json.dumps({"time": time.time(), **report}) + "\n")
 
     def cluster(self, fixture: str, spec: "Spec") -> "Cluster":
         """Return the cluster for one of Quorate's fixtures."""
@@ -67,10 +68,6 @@ class Reporter:
             own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
             where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
             self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))
-
-    def pytest_sessionfinish(self, exitstatus: int) -> None:
-        if exitstatus == pytest.ExitCode.OK and "PYTEST_XDIST_WORKER" not in os.environ:
-            self._write(outcome="PASSED", failure="")
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
@@ -137,6 +134,6 @@ class SingleTest(Reporter):
             self._write(skipped=f"the test injects a fault itself ({faults[0]}), and the search tries no pairs")
 
     def pytest_unconfigure(self) -> None:
-        timer = threading.Timer(_EXIT_SECONDS, os._exit, [0])
+        timer = threading.Timer(_EXIT_DELAY / SECOND, os._exit, [0])
         timer.daemon = True
         timer.start()

@@ -87,6 +87,8 @@ class _Test:
                 outcome, failure = verdict
             elif status is None:
                 outcome, failure = Ending.STALLED, f"It was still running after {limit:.0f} s."
+            elif status == 0 and "ended" in facts:
+                outcome, failure = Ending.PASSED, ""
             else:
                 ending = f"Signal {-status} ended pytest." if status < 0 else f"pytest exited with {status}."
                 outcome, failure = Ending.ERROR, f"{ending}\n{failures.tail(output)}"
@@ -151,7 +153,7 @@ class Searcher:
     def pytest_runtest_protocol(self, item: pytest.Item) -> bool:
         def log(when: Any, outcome: Literal["passed", "failed", "skipped"], text: Any = None) -> None:
             duration = time.monotonic() - started if when == "teardown" else 0.0
-            keywords = dict.fromkeys(item.keywords, 1)
+            keywords: dict[str, Literal[1]] = dict.fromkeys(item.keywords, 1)
             made = pytest.TestReport(item.nodeid, item.location, keywords, outcome, text, when, (), duration)
             made.user_properties = list(item.user_properties)
             item.ihook.pytest_runtest_logreport(report=made)

@@ -6,8 +6,6 @@ from typing import Any
 
 from quorate.explore.subject import Ending
 
-_BY_PRIORITY = (Ending.ASSERTION_FAILED, Ending.STALLED, Ending.ERROR, Ending.PASSED)
-
 
 def environment(folder: str) -> dict[str, str]:
     """Return the variables that make each pytest process of a command report into ``folder``, which must be empty."""
@@ -22,9 +20,9 @@ def reports(folder: str) -> list[dict[str, Any]]:
 
 
 def read(folder: str) -> tuple[Ending, str] | None:
-    """Return the worst outcome of any test, and its description. It is None if pytest did not run to its end.
+    """Return the outcome and the description of the first failure, or None if pytest has reported none.
 
-    A failed assertion counts even then, because the test's clients may keep pytest from ending.
+    A later assertion proves nothing, because the first failure may have left the data incomplete.
     """
-    found = [(Ending[one["outcome"]], one["failure"]) for one in reports(folder) if "outcome" in one]
-    return min(found, key=lambda one: _BY_PRIORITY.index(one[0]), default=None)
+    first = min((one for one in reports(folder) if "outcome" in one), key=lambda one: one["time"], default=None)
+    return (Ending[first["outcome"]], first["failure"]) if first else None

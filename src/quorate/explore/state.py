@@ -41,7 +41,7 @@ _TIME_OR_ID: Final = re.compile(
 _WORD: Final = re.compile(r"[^\W_]+")
 
 
-class Entry(NamedTuple):
+class StoredValue(NamedTuple):
     """A record, or the value of a znode or key."""
 
     resource: str
@@ -56,14 +56,14 @@ class Entry(NamedTuple):
 class State(NamedTuple):
     """The entries of all resources that a run has written."""
 
-    entries: Sequence[Entry] = ()
+    entries: Sequence[StoredValue] = ()
     unread: Sequence[str] = ()
     """A sentence for each service whose state could not be read. Such a state is not compared."""
 
 
 def capture(parts: ServiceSet, requests: Sequence[LoggedRequest]) -> State:
     """Read the resources that the ``requests`` have tried to write. It changes nothing, and raises no error."""
-    entries: list[Entry] = []
+    entries: list[StoredValue] = []
     unread = []
     for service, (selector, read) in _READERS.items():
         own = [one for one in requests if one.service == service]
@@ -81,26 +81,26 @@ def _text(value: bytes | None) -> str:
     return "null" if value is None else repr(value[:_VALUE_LIMIT].decode(errors="backslashreplace"))
 
 
-def _kafka(parts: ServiceSet, topics: Sequence[str], requests: Sequence[LoggedRequest]) -> list[Entry]:
+def _kafka(parts: ServiceSet, topics: Sequence[str], requests: Sequence[LoggedRequest]) -> list[StoredValue]:
     produced = {name for one in requests if one.operation == "Produce" for name in one.names.get("topic", ())}
 
-    async def read(client: KafkaClient) -> list[Entry]:
+    async def read(client: KafkaClient) -> list[StoredValue]:
         entries = []
         for topic in filter(produced.__contains__, topics):
             with suppress(NotFoundError):
                 records = await client.read(topic, last=_LIMIT, limit=_LIMIT)
                 for record in records if len(records) < _LIMIT else ():
                     key = "" if record.key is None else f" with key {_text(record.key)}"
-                    entries.append(Entry(f"topic {topic}", _text(record.value) + key, record.partition))
+                    entries.append(StoredValue(f"topic {topic}", _text(record.value) + key, record.partition))
         return entries
 
     return parts.get(KafkaService)._run(read)
 
 
-def _zookeeper(parts: ServiceSet, paths: Sequence[str], requests: Sequence[LoggedRequest]) -> list[Entry]:
+def _zookeeper(parts: ServiceSet, paths: Sequence[str], requests: Sequence[LoggedRequest]) -> list[StoredValue]:
     undeleted = _undeleted(requests)
 
-    async def read(client: ZooKeeperClient) -> list[Entry]:
+    async def read(client: ZooKeeperClient) -> list[StoredValue]:
         entries = []
         for path in paths:
             if (prefix := _SEQUENCE_NUMBER.sub("", path)) != path and prefix in paths:
@@ -115,10 +115,10 @@ def _zookeeper(parts: ServiceSet, paths: Sequence[str], requests: Sequence[Logge
                 with suppress(NotFoundError):
                     znode = await client.get(name)
                     if not znode.stat.ephemeral_owner:
-                        entries.append(Entry(resource, _text(znode.data), 0 if is_prefix else None))
+                        entries.append(StoredValue(resource, _text(znode.data), 0 if is_prefix else None))
                     undeleted[path] -= not znode.stat.ephemeral_owner
             # These are ephemeral: they either still exist, or have vanished with their session.
-            entries += [Entry(f"znode {path}", "", lock="its session never deleted it")] * undeleted[path]
+            entries += [StoredValue(f"znode {path}", "", lock="its session never deleted it")] * undeleted[path]
         return entries
 
     return parts.get(ZooKeeperService)._run(read)
@@ -149,7 +149,7 @@ def _undeleted(requests: Sequence[LoggedRequest]) -> Counter[str]:
     return counts
 
 
-def _consul(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> Iterator[Entry]:
+def _consul(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> Iterator[StoredValue]:
     consul = parts.get(RegistryService)
     port = split_host_port(consul.addresses[0])[1]
     for key in filter(None, keys):
@@ -159,15 +159,15 @@ def _consul(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) 
             if ": 404 " in str(error):
                 continue
             raise
-        yield Entry(f"Consul key {key}", _text(base64.b64decode(found["Value"] or "")))
+        yield StoredValue(f"Consul key {key}", _text(base64.b64decode(found["Value"] or "")))
         if found.get("Session"):
-            yield Entry(f"Consul key {key}", "", lock="a session still holds it")
+            yield StoredValue(f"Consul key {key}", "", lock="a session still holds it")
 
 
-def _store(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> list[Entry]:
-    async def read(client: Client) -> list[Entry]:
+def _store(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> list[StoredValue]:
+    async def read(client: Client) -> list[StoredValue]:
         return [
-            Entry(f"key {key}", _text(item.value), lock="it still has a lease" if item.lease else "")
+            StoredValue(f"key {key}", _text(item.value), lock="it still has a lease" if item.lease else "")
             for key in keys
             if key and (item := await client.get(key.encode(errors="surrogateescape")))
         ]
@@ -190,7 +190,7 @@ _REDIS_READS: Final[dict[str, tuple[str, Callable[[Any], list[bytes]]]]] = {
 """For each type, a command with a bounded reply, and the entries in that reply."""
 
 
-def _redis(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> Iterator[Entry]:
+def _redis(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> Iterator[StoredValue]:
     redis = parts.get(RedisService)
     master = next((one for one in redis.addresses if b"role:master" in redis._command(one, "INFO", "replication")), "")
     if not master:
@@ -205,7 +205,7 @@ def _redis(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -
             values = _REDIS_READS[kind][1](reply)
             lock = "it stays until its TTL ends" if ttl >= 0 and kind == "string" else ""
             for value in values if len(values) < _LIMIT else ():
-                yield Entry(f"Redis key {key}", _text(value), 0 if kind in ("list", "stream") else None, lock)
+                yield StoredValue(f"Redis key {key}", _text(value), 0 if kind in ("list", "stream") else None, lock)
 
 
 _READERS: Final[dict[str, tuple[str, Callable[[ServiceSet, Sequence[str], Sequence[LoggedRequest]], Any]]]] = {
@@ -232,7 +232,7 @@ def compare(recordings: Sequence[State], state: State) -> list[str]:
     def masked(text: str) -> str:
         return _WORD.sub(lambda word: word[0] if word[0] in stable else "*", _TIME_OR_ID.sub("*", text))
 
-    def grouped(one: State) -> defaultdict[tuple[str, bool], list[Entry]]:
+    def grouped(one: State) -> defaultdict[tuple[str, bool], list[StoredValue]]:
         groups = defaultdict(list)
         for entry in sorted(one.entries, key=lambda entry: entry.partition or 0):
             groups[masked(entry.resource), not entry.value].append(entry)
@@ -246,7 +246,9 @@ def compare(recordings: Sequence[State], state: State) -> list[str]:
     ]
 
 
-def _differences(recorded: list[list[Entry]], actual: list[Entry], masked: Callable[[str], str]) -> Iterator[str]:
+def _differences(
+    recorded: list[list[StoredValue]], actual: list[StoredValue], masked: Callable[[str], str]
+) -> Iterator[str]:
     """Yield the warnings for the resources that have one name, apart from its random parts."""
     usual = recorded[0]
     if any(len(one) != len(usual) for one in recorded) or not (usual or actual):

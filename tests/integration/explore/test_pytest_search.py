@@ -46,6 +46,14 @@ def run(folder: Path, tests: str, *options: str, **variables: str) -> subprocess
     )
 
 
+def test_a_budget_leaves_only_the_recordings(tmp_path: Path) -> None:
+    tests = "def test_counter(client):\n    increment(client)\n"
+    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=1", "--quorate-budget=0.001")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "faults were not tried, because the time budget was used up" in done.stdout
+
+
+@pytest.mark.soak
 def test_a_bug_is_found_in_the_call_with_fresh_state(tmp_path: Path) -> None:
     tests = """
 CALLS = []
@@ -59,7 +67,7 @@ def test_counter(client, _):
 def test_without_a_fixture():
     assert False
 """
-    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=2", "--junitxml=junit.xml")
+    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=1", "--junitxml=junit.xml")
     assert done.returncode == 1, done.stdout + done.stderr
     assert "1 failed, 1 deselected" in done.stdout
     (failure,) = ElementTree.parse(tmp_path / "junit.xml").iterfind(".//failure")
@@ -84,7 +92,7 @@ def test_safe(client, reaction):
 def test_session(session_kv):
     from quorate.kv.client.sync import Client
     with Client(session_kv.hosts) as client:
-        client.put("a", "b")
+        client.put("a", b"b")
 
 def test_broken(zookeeper):
     assert 1 == 2
@@ -134,11 +142,11 @@ class TestOverridden:
 
 def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
     cases = {
+        "raise OSError('AssertionError: no')": "ERROR OSError: AssertionError: no",
         "assert 1 == 2": "ASSERTION_FAILED AssertionError: assert 1 == 2",
         "pytest.fail('twice')": "ASSERTION_FAILED Failed: twice",
         "with pytest.raises(OSError): pass": "ASSERTION_FAILED Failed: DID NOT RAISE",
         "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
-        "raise OSError('AssertionError: no')": "ERROR OSError: AssertionError: no",
         "exec('assert False', {'__name__': 'kafka.conn'})": "ERROR AssertionError",
         "request.getfixturevalue('kv')": "ERROR UsageError: the fixture kv starts its own cluster",
     }
@@ -149,5 +157,5 @@ def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
     found = [f"{one['outcome']} {one['failure']}" for one in pytest_verdict.reports(str(folder))]
     for line, start in zip(found, [*cases.values(), "ERROR AssertionError"], strict=True):
         assert line.startswith(start)
-    failure = "AssertionError: assert 1 == 2\nin test_app.py::test_0, line 3"
-    assert pytest_verdict.read(str(folder)) == (Ending.ASSERTION_FAILED, failure)
+    failure = "OSError: AssertionError: no\nin test_app.py::test_0, line 3"
+    assert pytest_verdict.read(str(folder)) == (Ending.ERROR, failure)

@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.explore.state import Entry, State, compare
+from quorate.explore.state import StoredValue, State, compare
 
 
 def topic(*values: str, partition: int = 0) -> State:
-    return State([Entry("topic orders", value, partition) for value in values])
+    return State([StoredValue("topic orders", value, partition) for value in values])
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_only_what_the_recordings_agree_on_is_compared() -> None:
 )
 def test_times_and_random_words_are_ignored(varying: Callable[[int], str]) -> None:
     def state(run: int, total: int) -> State:
-        return State([Entry(f"key cart/{varying(run)}", f"{total} at {varying(run)}")])
+        return State([StoredValue(f"key cart/{varying(run)}", f"{total} at {varying(run)}")])
 
     recordings = [state(0, 60), state(1, 60)]
     assert compare(recordings, state(2, 60)) == []
@@ -58,6 +58,6 @@ def test_times_and_random_words_are_ignored(varying: Callable[[int], str]) -> No
 
 
 def test_only_a_further_lock_is_a_warning() -> None:
-    locked = State([Entry("key backup", "", lock="a session still holds it")])
+    locked = State([StoredValue("key backup", "", lock="a session still holds it")])
     assert compare([State()] * 2, locked) == ["a lock is left behind: key backup (a session still holds it)"]
     assert compare([locked] * 2, locked) == compare([locked] * 2, State()) == []
