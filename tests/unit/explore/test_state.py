@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.explore.state import StoredValue, State, compare
+from quorate.explore.state import State, StoredValue, compare
 
 
 def topic(*values: str, partition: int = 0) -> State:
