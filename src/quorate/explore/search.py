@@ -196,9 +196,15 @@ class _Search:
         """Replay one fault of each cause while nothing else runs, so that neither load nor a collision is reported."""
         result = self._result
         causes: dict[object, list[Trial]] = {}
-        for trial in result.trials:
-            if trial.ended(Ending.ASSERTION_FAILED):
-                causes.setdefault((trial.fault.target, trial.fault.kind in plan.EXECUTED), []).append(trial)
+        failed = [trial for trial in result.trials if trial.ended(Ending.ASSERTION_FAILED)]
+        failed.sort(key=lambda trial: not trial.fault.target.patterns)
+        first_kill = next((trial.fault for trial in failed if trial.fault.kind is Kind.KILL_BEFORE), None)
+        for trial in failed:
+            fault = trial.fault
+            # A request without a resource, such as InitProducerId, only prepares a write. A kill there prevents that.
+            if fault.kind in plan.KILLS and not fault.target.patterns:
+                fault = first_kill or fault
+            causes.setdefault((fault.target, fault.kind in plan.EXECUTED), []).append(trial)
         for trials in causes.values():
             if finding := self._replay(trials):
                 result.findings.append(finding)

@@ -114,6 +114,13 @@ def test_other_failures_are_listed_but_are_no_finding(outcome: Ending, heading: 
     assert heading in report.render(result, pytest=False)
 
 
+def test_kills_before_a_write_and_at_its_preparation_are_one_finding() -> None:
+    subject = Scripted(lambda rule: fails_at("kill_client")({} if rule.get("after_commit") else rule), pid=WORKER)
+    subject.requests.insert(0, request("multi", "", pid=WORKER)._replace(names={}))
+    (finding,) = searched(subject).findings
+    assert finding.trial.fault.target.operation == "setData"
+
+
 def test_a_failure_that_does_not_recur_is_no_finding() -> None:
     outcomes = iter([Ending.PASSED, Ending.PASSED, Ending.ASSERTION_FAILED])
     result = searched(Scripted(lambda rule: next(outcomes, Ending.PASSED)))

@@ -29,7 +29,8 @@ RETRIABLE: Final = {
     **dict.fromkeys(("OffsetCommit", "OffsetFetch", "TxnOffsetCommit", "JoinGroup"), "COORDINATOR_LOAD_IN_PROGRESS"),
     **dict.fromkeys(("SyncGroup", "Heartbeat", "ConsumerGroupHeartbeat"), "NOT_COORDINATOR"),
     **dict.fromkeys(("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"), "CONCURRENT_TRANSACTIONS"),
-    **dict.fromkeys(("InitProducerId", "FindCoordinator"), "COORDINATOR_NOT_AVAILABLE"),
+    "InitProducerId": "COORDINATOR_LOAD_IN_PROGRESS",  # A producer without transactions can get this one too.
+    "FindCoordinator": "COORDINATOR_NOT_AVAILABLE",
 }
 PERMANENT: Final = {
     # After an authorization error, librdkafka's next call raises, which would hide an ignored delivery report.
