@@ -240,6 +240,9 @@ class ControlServer:
             added = self._rule_book().add(request)
             self.record(added["service"], added["rule"], fault=True)
             return *self._broadcast(), added
+        if what == "command":  # the process that runs the tests, which kill_client must spare
+            self._rule_book().ancestor = int(request.get("pid", 0))
+            return []
         if what == "remove_rules":
             removed = self._rule_book().remove(request.get("id"))
             return *self._broadcast(), removed

@@ -34,8 +34,7 @@ class Command:
         with self.cluster() as (data_dir, environment), closing(ServiceSet(data_dir)) as parts:
             os.mkdir(folder := os.path.join(data_dir, "verdict"))
             with closing(KeptProcess(self.words, {**environment, **pytest_verdict.environment(folder)})) as process:
-                if rule and rule["action"] == "kill_client":
-                    rule = {**rule, "ancestor": process.pid}
+                parts.control.request("command", pid=process.pid)
                 added = parts.control.request("add_rule", **rule) if rule else None
                 started = time.monotonic()
                 status = process.run(limit, self.stopped)

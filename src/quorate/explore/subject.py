@@ -49,6 +49,6 @@ class Subject(Protocol):
         """Run the test from an empty cluster. With several jobs, several threads call this at once.
 
         Args:
-            rule: The fault, if any. The subject adds ``ancestor`` to a rule with the action ``kill_client``.
+            rule: The fault, if any. The subject ensures that ``kill_client`` spares the test's own process.
             limit: The seconds after which the run is ended, and counts as stalled.
         """

@@ -142,6 +142,13 @@ assert send("GET", f"{faults}/wait?id=1")[0] == 200
 assert send("GET", f"{faults}/wait?id=2")[0] == send("GET", f"{faults}/wait")[0] == 400
 assert send("GET", f"{faults}/requests?service=kafak")[0] == 400
 assert [request["fault"] for request in json.loads(send("GET", f"{faults}/requests")[1])] == ["", "error"]
+
+assert send("POST", f"{faults}/rules", {"service": "consul", "action": "kill_client", "operation": "GET"})[0] == 201
+assert send("GET", key)[0] == 404
+if not os.fork():
+    send("GET", key)
+    os._exit(0)
+assert os.waitstatus_to_exitcode(os.wait()[1]) == -9
 """
 
 

@@ -187,6 +187,9 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
 
     def before_exec() -> None:
         die_with_parent()
+        # Only here is the pid known before the command can add a rule.
+        with suppress(QuorateError), closing(ControlClient(environment[discovery.VARIABLE])) as control:
+            control.request("command", pid=os.getpid())
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     try:
