@@ -67,6 +67,7 @@ nav:
   - Libraries:
       - Clusters in tests: testing.md
       - Finding consistency bugs: explore.md
+      - Lost responses: lost-responses.md
       - ZooKeeper client: zookeeper-client.md
       - Confirmed Redis writes: sentinel-writes.md
       - Locks and fencing tokens: locks.md

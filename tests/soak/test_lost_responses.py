@@ -1,0 +1,131 @@
+"""What real clients do when a response is lost. The programs in lost_responses/ are ordinary tests.
+
+Each row of docs/lost-responses.md names one of them, and is measured again on the original server.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support import ensembles, kafka, redis
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
+from tests.support.go import build_go_program
+from tests.support.kafka_apps import APPS, require_apps
+from tests.support.processes import ROOT
+
+from quorate.testing import RequestFaults
+from quorate.testing.kafka import KafkaService
+from quorate.testing.parts import ServiceSet
+from quorate.testing.supervisor_process import SupervisorProcess
+
+pytestmark = pytest.mark.soak
+
+PROGRAMS = Path(__file__).with_name("lost_responses")
+PAGE = (ROOT / "docs" / "lost-responses.md").read_text()
+ROWS = re.findall(
+    r"^\| .* \| `(\w+) (\w+)(?: (\w+)=(\S+))?` \| (.*) \| \[(\w+)\]\(\S+\.(\w+)\) \|$", PAGE, re.MULTILINE
+)
+TIMEOUT_S = 240
+
+
+@cache
+def go_tests() -> str:
+    command = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "lost-responses")]
+    return build_go_program("lost-responses", command, PROGRAMS / "goclients")
+
+
+def command(language: str, test: str) -> list[str]:
+    if language == "js":
+        require_apps()
+        return ["env", f"NODE_PATH={APPS / 'node_modules'}", "node", str(PROGRAMS / "kafkajs.js"), test]
+    if language == "go":
+        return [go_tests(), f"-test.run=^{test}$"]
+    return [sys.executable, str(PROGRAMS / "python_clients.py"), test]
+
+
+def start_original(service: str, folder: Path, stack: ExitStack) -> str:
+    """Start a single server, and return its address."""
+    if service == "zookeeper":
+        return stack.enter_context(ensembles.Ensemble([ensembles.THEIRS], folder)).addresses
+    if reason := {"kafka": kafka.why_no_apache(), "consul": why_no_consul(), "redis": redis.why_no("redis")}[service]:
+        pytest.skip(reason)
+    if service == "kafka":
+        settings = {"offsets.topic.num.partitions": "1"}
+        return stack.enter_context(kafka.Cluster(kafka.APACHE, folder, settings=settings)).bootstrap
+    if service == "consul":
+        return stack.enter_context(Consul(folder)).http
+    server = redis.DataServer(folder / "redis")
+    stack.callback(server.kill)
+    server.start()
+    return f"{server.host}:{server.port}"
+
+
+@pytest.fixture(scope="module")
+def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], ServiceSet]]:
+    """Return a function that gives the proxy for a service's original, which it starts once."""
+
+    @cache
+    def start(service: str) -> ServiceSet:
+        address = start_original(service, tmp_path_factory.mktemp(service), stack)
+        options = [f"--services={service}", f"--upstream={service}={address}"]
+        supervisor = stack.enter_context(closing(SupervisorProcess([service], options, None)))
+        return stack.enter_context(closing(supervisor.connect()))
+
+    with ExitStack() as stack:
+        yield start
+
+
+def result(words: list[str], parts: ServiceSet, resource: str) -> str:
+    """Run a test, and return its result as the page states it."""
+    (service,) = parts.all()
+    if isinstance(service, KafkaService):
+        service.create_topic(resource, 1, 1)
+    environment = {**os.environ, **service.env(), "RESOURCE": resource}
+    ended = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    output = ended.stdout + ended.stderr
+    if not ended.returncode:
+        return "correct"
+    if failed := re.search(r"(?:^AssertionError.*?|_test\.go:\d+): ([^(\n]*[^(\s])", output, re.MULTILINE):
+        return f"**{failed[1]}**"
+    raised = re.findall(r"^[\w.]*?(\w+Error): ", output, re.MULTILINE)
+    return f"raises `{raised[-1]}`" if raised else output
+
+
+def test_each_row_of_the_page_is_measured() -> None:
+    assert len(ROWS) == len(re.findall(r"^\| (?!Client |--- )", PAGE, re.MULTILINE)) > 0
+
+
+@pytest.mark.parametrize("row", ROWS, ids=[f"{row[-1]}-{row[-2]}-{row[1]}" for row in ROWS])
+def test_the_page(proxy: Callable[[str], ServiceSet], row: tuple[str, ...]) -> None:
+    service, operation, selector, pattern, published, test, language = row
+    words, parts, resource = command(language, test), proxy(service), f"row-{ROWS.index(row)}-"
+    assert result(words, parts, f"{resource}0") == "correct"
+    selection: dict[str, Any] = {selector: pattern} if selector else {}
+    with RequestFaults(parts.control, service).drop_response(operation, **selection):
+        assert result(words, parts, f"{resource}1") == published
+
+
+@pytest.mark.parametrize(
+    ("service", "language", "test", "operation", "failure"),
+    [
+        ("kafka", "js", "producer", "Produce", "the topic has a a b c"),
+        ("kafka", "go", "TestProducer", "Produce", "the topic has a a b c"),
+        ("zookeeper", "py", "kazoo_counter", "setData", "the counter is 2"),
+        ("redis", "py", "redis_lock", "SET", "the lock is still held"),
+    ],
+)
+def test_the_search_finds_it(service: str, language: str, test: str, operation: str, failure: str) -> None:
+    options = ["--services", service, "--nodes", "1", *(["--topic", "orders:1"] if service == "kafka" else [])]
+    search = [sys.executable, "-m", "quorate", "explore", *options, "--", *command(language, test)]
+    ended = subprocess.run(search, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert ended.returncode == 1, ended.stdout + ended.stderr
+    assert failure in ended.stdout
+    assert re.search(rf'drop_response(\("| ){operation}', ended.stdout), ended.stdout
