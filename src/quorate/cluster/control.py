@@ -99,6 +99,8 @@ class ControlServer:
         self._upstream = cast(Mapping[str, object], description.get("upstream", {}))
         self._shutdown = shutdown
         self._owner = owner
+        self._tests = owner
+        """The process that runs the tests: the owner, or its command. By default, kill_client kills only below it."""
         self._network = network
         self._children = {child.name: child for child in children}
         self._selector = selector
@@ -237,11 +239,11 @@ class ControlServer:
         if what == "rules":
             return [] if self._rules is None else self._rules.describe()
         if what == "add_rule":
-            added = self._rule_book().add(request)
+            added = self._rule_book().add(request, self._tests)
             self.record(added["service"], added["rule"], fault=True)
             return *self._broadcast(), added
-        if what == "command":  # the process that runs the tests, which kill_client must spare
-            self._rule_book().ancestor = int(request.get("pid", 0))
+        if what == "command":
+            self._tests = int(request.get("pid", 0))
             return []
         if what == "remove_rules":
             removed = self._rule_book().remove(request.get("id"))

@@ -35,8 +35,6 @@ class RuleBook:
 
     def __init__(self, folder: str, services: Iterable[str], upstream: Collection[str] = (), owner: int = 0) -> None:
         self._upstream, self._owner = upstream, owner
-        self.ancestor = owner
-        """The default of the field ``ancestor``."""
         self._folder = folder
         running = set(services)
         self._services = [name for name in SERVICES if name in running]
@@ -47,8 +45,11 @@ class RuleBook:
         self._ended: dict[int, int] = {}
         """The final number of faults of the rules that have ended, but are still listed."""
 
-    def add(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError."""
+    def add(self, fields: Mapping[str, Any], ancestor: int = 0) -> dict[str, Any]:
+        """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError.
+
+        ``ancestor`` is the default of that field.
+        """
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
         service = _choice("service", fields.get("service"), self._services)
         protocol = import_module(f"quorate.faults.protocols.{service}")
@@ -86,7 +87,7 @@ class RuleBook:
             application=_flag("application", fields),
         )
         if action == "kill_client":
-            ancestor = _number("ancestor", fields["ancestor"], 1, _PID_MAX) if "ancestor" in fields else self.ancestor
+            ancestor = _number("ancestor", fields["ancestor"], 1, _PID_MAX) if "ancestor" in fields else ancestor
             processes.check_ancestor(ancestor, self._owner)
             rule = rule._replace(ancestor=ancestor, owner=self._owner)
         usable = protocol.selectors_of(operation) if hasattr(protocol, "selectors_of") else protocol.SELECTORS
