@@ -16,13 +16,13 @@ class SentinelRewriter(Rewriter):
         self._requests, self._replies = RequestParser(), ReplyParser()
         self._lines: list[bytes] = []
         """The bytes of the incomplete reply. They are sent as they are, unless the reply has an address."""
-        self._requested = False
+        self._has_address_request = False
         """True once the client has asked for the address of a master."""
 
     def request(self, data: bytes) -> bytes:
         self._requests.add(data)
         while (words := self._requests.take()) is not None:
-            self._requested |= b" ".join(words[:2]).lower() == b"sentinel get-master-addr-by-name"
+            self._has_address_request |= b" ".join(words[:2]).lower() == b"sentinel get-master-addr-by-name"
         return data
 
     def response(self, data: bytes) -> bytes:
@@ -45,7 +45,7 @@ class SentinelRewriter(Rewriter):
                 return True
             case [b"pong" | b"announce-port" | b"sentinel-user" | b"sentinel-pass", _]:
                 return False
-            case [bytes(host), bytes(port)] if self._requested and port.isdigit():
+            case [bytes(host), bytes(port)] if self._has_address_request and port.isdigit():
                 reply[:] = self._address("redis", host, port)
                 return True
             case [list() | dict(), *_]:
