@@ -523,8 +523,10 @@ def socket_inode(local: tuple[str, int], remote: tuple[str, int]) -> int:
 
 
 def process_ids() -> list[int]:
-    """Return the ids of all processes, or none if the system has no procfs."""
-    return [int(name) for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
+    """Return the ids of all processes, roughly the oldest first, or none if the system has no procfs."""
+    found = [int(name) for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
+    newest = int(read_procfs("loadavg").rpartition(" ")[2] or 0)
+    return sorted(found, key=lambda pid: pid <= newest)  # Higher ids are from before the counter wrapped around.
 
 
 def has_socket(pid: int, inode: int) -> bool:
