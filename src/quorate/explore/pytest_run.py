@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping
@@ -22,6 +23,8 @@ ORDER: Final = "order.json"
 
 _CLIENTS: Final = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "redis", "valkey", "quorate")
 """The packages whose own assertions are errors of a client, and no verdict of the test."""
+_RAISED: Final = re.compile(r"^(?!Traceback|During handling|The above)[A-Za-z_][\w.]*(?::.*)?$", re.MULTILINE)
+"""The line of a traceback that names an exception."""
 _LINES: Final = 8
 _EXIT_DELAY: Final = 1 * SECOND
 """The longest time by which a test's leftover threads may delay the end of its process."""
@@ -65,6 +68,11 @@ class Reporter:
             error = wrong[0] if wrong else call.excinfo.value
             lines = f"{type(error).__name__}: {error}".removesuffix(": ").splitlines()[:_LINES]
             outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else "ASSERTION_FAILED" if wrong else "ERROR"
+            if "Incompatible Exception Representation" in lines[0]:
+                # testtools gives pytest only the text of a traceback, whatever the exception was.
+                lines = _RAISED.findall(str(error))[-1:]
+                is_wrong = re.match(r"[\w.]*(Assertion|Mismatch)Error", lines[0])
+                outcome = "ASSERTION_FAILED" if is_wrong else "ERROR"
             own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
             where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
             self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))

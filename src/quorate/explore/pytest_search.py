@@ -32,8 +32,8 @@ from quorate.testing.specs import Spec
 _NOT_SEARCHED: Final = 3
 """The exit status if a test could not be searched, as for ``quorate explore``."""
 _PROPERTY: Final = "quorate_explore"
-_OVERRIDES: Final = {"xdist": ("-n0", "--dist=no"), "junitxml": ("--junitxml=",), "pytest_cov": ("--no-cov",)}
-"""The options that keep a run from starting workers, and from overwriting this process's reports, by plugin."""
+_OVERRIDES: Final = {"numprocesses": ("-n0", "--dist=no"), "xmlpath": ("--junitxml=",), "no_cov": ("--no-cov",)}
+"""The options that keep a run from starting workers or overwriting reports, by the setting that they override."""
 
 
 class _SkippedError(QuorateError):
@@ -57,7 +57,7 @@ class _Test:
     def _words(self, folder: str) -> list[str]:
         config = self._item.config
         words = list(config.invocation_params.args)
-        further = [word for name, some in _OVERRIDES.items() if config.pluginmanager.has_plugin(name) for word in some]
+        further = [word for name, some in _OVERRIDES.items() if hasattr(config.option, name) for word in some]
         further += [f"--basetemp={folder}/tmp", f"--override-ini=cache_dir={folder}/cache"]
         end = words.index("--") if "--" in words else len(words)
         return [sys.executable, "-m", "pytest", *words[:end], *further, *words[end:]]

@@ -145,6 +145,7 @@ def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
         "raise OSError('AssertionError: no')": "ERROR OSError: AssertionError: no",
         "assert 1 == 2": "ASSERTION_FAILED AssertionError: assert 1 == 2",
         "pytest.fail('twice')": "ASSERTION_FAILED Failed: twice",
+        r"pytest.fail('NOTE: Incompatible Exception Representation\n  File\nOSError: x')": "ERROR OSError: x",
         "with pytest.raises(OSError): pass": "ASSERTION_FAILED Failed: DID NOT RAISE",
         "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
         "exec('assert False', {'__name__': 'kafka.conn'})": "ERROR AssertionError",
