@@ -22,7 +22,7 @@ from quorate.faults.clients import Clients, Sender
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, crash, refund
 from quorate.runtime.net.asyncio_environment import Interception
-from quorate.runtime.net.stream import WRITE_HIGH_WATER, WRITE_LOW_WATER, Stream
+from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream
 
 _MESSAGE_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else, such as a four-letter word."""
@@ -132,6 +132,8 @@ class Interceptor:
         self._late: list[Callable[[], None]] | None = None
         """The output that ``delay_response`` holds."""
         self._late_bytes = 0
+        self._congested = False
+        """True while the connection itself has paused writing."""
 
     # ---- Requests
 
@@ -384,7 +386,7 @@ class Interceptor:
         for action in late:
             action()
             self._log.flush()
-        if paused and self._open and self.queued() <= WRITE_LOW_WATER:  # Otherwise the connection reports it later.
+        if paused and self._open and not self._congested:
             self._handler.writing_resumed()
 
     # ---- The rest of the Handler interface
@@ -394,9 +396,11 @@ class Interceptor:
         self._handler.connected(self)
 
     def writing_paused(self) -> None:
+        self._congested = True
         self._handler.writing_paused()
 
     def writing_resumed(self) -> None:
+        self._congested = False
         self._handler.writing_resumed()
 
     def closed(self, reason: str) -> None:

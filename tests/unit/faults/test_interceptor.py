@@ -14,11 +14,12 @@ from quorate.errors import UsageError
 from quorate.faults import request_log
 from quorate.faults.adapter import Request
 from quorate.faults.interceptor import Injector, Interceptor
-from quorate.faults.protocols import kafka, kv, zookeeper
+from quorate.faults.protocols import consul, kafka, kv, zookeeper
 from quorate.faults.request_log import LoggedRequest, LogWriter
 from quorate.faults.rule_book import RuleBook
 from quorate.kafka.protocol import Api, encode_request, encode_response
 from quorate.runtime.net.asyncio_environment import Interception
+from quorate.runtime.net.stream import WRITE_HIGH_WATER
 from quorate.zookeeper.protocol.constants import Code, Op
 
 HANDSHAKE = pack(">iiqiqi16s", 44, 0, 0, 1000, 0, 16, b"")
@@ -42,6 +43,7 @@ class Ends(BaseHandler):
     """Both ends of an interceptor: the server's handler, and the client's socket."""
 
     peer = local = ("127.0.0.1", 1)
+    paused = False
 
     def __init__(self, folder: Path, **rule: object) -> None:
         self.server = self.client = b""
@@ -64,6 +66,12 @@ class Ends(BaseHandler):
     def closed(self, reason: str) -> None: ...
 
     def resume_reading(self) -> None: ...
+
+    def writing_paused(self) -> None:
+        self.paused = True
+
+    def writing_resumed(self) -> None:
+        self.paused = False
 
     def log(self) -> list[str]:
         return [str(each) for each in request_log.read(self._folder, ["zookeeper/1"], {})]
@@ -109,6 +117,35 @@ def test_a_late_response_holds_the_later_ones_until_the_rule_ends(tmp_path: Path
         assert ends.log()[1] == "zookeeper create path=/2 -> ok [fault: delay_response]"
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("socket_is_full", [False, True])
+def test_after_a_large_late_response_the_server_writes_again(tmp_path: Path, socket_is_full: bool) -> None:
+    async def run() -> None:
+        ends = Ends(tmp_path, action="delay_response", ms=3_600_000)
+        ends.interceptor.received(HANDSHAKE + create(1))
+        ends.interceptor.write(GREETING + pack(">iiqi", 16 + WRITE_HIGH_WATER, 1, 0, 0) + bytes(WRITE_HIGH_WATER))
+        assert ends.paused
+        if socket_is_full:
+            ends.interceptor.writing_paused()
+        ends.hook.changed({"rules": []})
+        await asyncio.sleep(0)
+        assert ends.paused == socket_is_full
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("action", ["info", "clone", "destroy"])
+def test_a_token_in_a_path_is_not_logged(action: str) -> None:
+    request = consul.ConsulAdapter().parse(f"PUT /v1/acl/{action}/secret?token=secret HTTP/1.1\r\n\r\n".encode())
+    assert request.names == {"path": [f"/v1/acl/{action}/<hidden>"], "key": [], "query": ["token"]}
+
+
+@pytest.mark.parametrize(
+    ("client", "is_broker"), [("broker-1-fetcher-0", True), ("broker-1-txn-markers", True), ("broker-1-orders", False)]
+)
+def test_only_the_requests_of_brokers_are_ignored(client: str, is_broker: bool) -> None:
+    assert (kafka.KafkaAdapter({}).parse(encode_request(Api.METADATA, 12, 1, client, {})) is None) == is_broker
 
 
 def test_the_log_is_bounded_and_keeps_the_newest_requests(tmp_path: Path) -> None:

@@ -22,6 +22,8 @@ EXPIRABLE: Final = tuple(OPERATIONS)
 _KEYS: Final = "/v1/kv/"
 _RENEW: Final = "/v1/session/renew/"
 _DESTROY: Final = "/v1/session/destroy/"
+_SECRET_IN_PATH: Final = re.compile(r"^(/v1/acl/(?:clone|destroy|info)/).+")
+"""The legacy ACL API names a token by its secret."""
 _HEAD_MAX: Final = 64 << 10
 _COPIED_HEADERS: Final = (b"host", b"authorization", b"x-consul-token")
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
@@ -124,7 +126,7 @@ class ConsulAdapter(Adapter):
             keys, sessions = _transaction(b"".join(message[chunk] for chunk in chunks) or message[head.size :])
         return Request(
             operation if path.startswith(("/v1/", "/eureka/")) else "",
-            {"path": [path], "key": keys, "query": [name for name, _ in query]},
+            {"path": [_SECRET_IN_PATH.sub(r"\1<hidden>", path)], "key": keys, "query": [name for name, _ in query]},
             write=operation != "GET",
             client=head.headers.get(b"user-agent", b"").decode("latin-1"),
             sessions=[session for session in dict.fromkeys(sessions) if session],

@@ -42,7 +42,7 @@ PERMANENT: Final = {
 }
 EXPIRABLE: Final = ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat")
 
-_BROKER: Final = re.compile(r"broker-\d+-")
+_BROKER: Final = re.compile(r"broker-\d+-(fetcher|txn)-")
 """The start of the client ids with which brokers connect to each other."""
 _WRITES: Final = re.compile(r"Produce|InitProducerId|EndTxn|.*Commit|.*Delete.*|(Add|Create|(Incremental)?Alter).*")
 _SELECTOR_OF: Final = {
