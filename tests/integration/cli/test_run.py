@@ -120,7 +120,7 @@ def test_a_rule_that_never_fired_fails_a_command_that_succeeds(start: Start, end
 
 
 HTTP_CLIENT = """
-import json, os, urllib.error, urllib.request
+import http.client, json, os, urllib.error, urllib.request
 
 def send(method, url, body=None, **headers):
     request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)
@@ -137,8 +137,12 @@ assert send("POST", f"{faults}/rules", rule)[0] == 201
 assert send("GET", f"{key}b")[0] == 404
 status, text = send("GET", f"{faults}/wait?id=1&timeout=0")
 assert status == 409 and "1 x GET path=/v1/kv/ab" in text, text
+waits = [http.client.HTTPConnection(faults.split("/")[2]) for _ in range(12)]
+for wait in waits:
+    wait.request("GET", "/ui/faults/wait?id=1")
+assert send("GET", f"{faults}/rules")[0] == 200  # The waits block no other request.
 assert send("GET", key)[0] == 503
-assert send("GET", f"{faults}/wait?id=1")[0] == 200
+assert {wait.getresponse().status for wait in waits} == {200}
 assert send("GET", f"{faults}/wait?id=2")[0] == send("GET", f"{faults}/wait")[0] == 400
 assert send("GET", f"{faults}/requests?service=kafak")[0] == 400
 assert [request["fault"] for request in json.loads(send("GET", f"{faults}/requests")[1])] == ["", "error"]

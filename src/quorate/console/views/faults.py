@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
-from quorate.common.time_units import MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
@@ -28,6 +28,7 @@ _FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule",
 _WINDOW: Final = 1 * MINUTE
 _WAIT_MAX: Final = 25 * SECOND
 """The longest wait for a rule over HTTP. The console ends when no request has arrived for 30 s."""
+_POLL_INTERVAL: Final = 20 * MILLISECOND
 _EVENTS_SHOWN: Final = 40
 _AFTERMATH: Final = 1 * MINUTE
 """A later change of role is not attributed to the fault."""
@@ -99,11 +100,25 @@ def _control_writer(sources: Sources, form: Query) -> None:
 async def api(sources: Sources, request: Request, query: Query) -> Response:
     """Serve the rules and the request log as JSON (docs/testing.md). A rule that never fired gives status 409."""
     try:
+        if query.path == "faults/wait":
+            await _wait(sources, query)
         return await _with_control(sources, partial(_serve_api, request, query))
-    except ClusterError as error:
+    except (ClusterError, UsageError) as error:
         return json_response({"error": str(error)}, 400)
     except (ValueError, RecursionError) as error:
         return json_response({"error": f"the body is not a rule in JSON: {error}"}, 400)
+
+
+async def _wait(sources: Sources, query: Query) -> None:
+    """Return when the rule has fired or is gone, or after the timeout. A wait must not hold one of the few threads."""
+    id_, timeout, longest = query.required("id"), query.number("timeout"), _WAIT_MAX / SECOND
+    if timeout is not None and timeout > longest:
+        raise UsageError(f"the timeout is {timeout}, expected at most {longest:g} seconds")
+    until = time.monotonic() + (longest if timeout is None else timeout)
+    while time.monotonic() < until:
+        if not any(str(rule["id"]) == id_ and not rule["fired"] for rule in await supervised(sources, "rules")):
+            return
+        await asyncio.sleep(_POLL_INTERVAL / SECOND)
 
 
 def _serve_api(request: Request, query: Query, control: ControlClient) -> Response:
@@ -121,10 +136,7 @@ def _serve_api(request: Request, query: Query, control: ControlClient) -> Respon
         rules = control.request("remove_rules", id=request.argument("id"))
         failure = control.never_fired(rules)
     elif query.path == "faults/wait":
-        timeout, longest = query.number("timeout"), _WAIT_MAX / SECOND
-        if timeout is not None and timeout > longest:
-            raise UsageError(f"the timeout is {timeout}, expected at most {longest:g} seconds")
-        failure = control.wait_for_rule(query.required("id"), longest if timeout is None else timeout)
+        failure = control.wait_for_rule(query.required("id"), 0)
         rules = [rule for rule in control.request("rules") if str(rule["id"]) == query.text("id")]
     else:
         rules, failure = control.request("rules"), None
