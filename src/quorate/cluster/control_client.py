@@ -86,16 +86,16 @@ class ControlClient:
             raise ClusterError(response["error"])
         return response["ok"]
 
-    def requests(self, service: str | None = None, since: float = 0.0) -> list[LoggedRequest]:
-        """Return the application's requests since the last reset, oldest first. Raises ClusterError.
+    def requests(self, service: str | None = None, since: float | None = None) -> list[LoggedRequest]:
+        """Return the application's requests, oldest first. Raises ClusterError.
 
         Args:
             service: The service whose requests are returned. The default is all.
-            since: The earliest time, in seconds since the Unix epoch.
+            since: The earliest time, in seconds since the Unix epoch. The default is that of the service's last reset.
         """
         log = self.request("requests")
-        logged = request_log.read(log["folder"], log["members"], log["since"])
-        return [each for each in logged if service in (None, each.service) and each.time >= since]
+        logged = request_log.read(log["folder"], log["members"], log["since"] if since is None else {})
+        return [each for each in logged if service in (None, each.service) and each.time >= (since or 0)]
 
     def never_fired(self, rules: Iterable[Mapping[str, Any]]) -> str | None:
         """Return a message about the described rules that never fired, or None if all did. Raises ClusterError."""

@@ -39,27 +39,28 @@ class Command:
                 started = time.monotonic()
                 status = process.run(limit, self.stopped)
                 duration = time.monotonic() - started
-                requests, output = parts.control.requests(), process.output()
+                requests, output = parts.control.requests(since=0), process.output()
             fired = added is not None and any(
                 row["fired"] for row in parts.control.request("rules") if row["id"] == added["id"]
             )
             if status == 0:
                 parts.control.request("remove_rules", id=None)
                 return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
-            if status is None:
-                outcome, failure = Ending.STALLED, f"It was still running after {limit:.0f} s."
-            else:
-                outcome, failure = self._verdict(status, output, folder)
+            outcome, failure = self._verdict(status, output, folder, limit)
             return Run(outcome, failure, requests, fired, duration, None, process.pid)
 
-    def _verdict(self, status: int, output: str, folder: str) -> tuple[Ending, str]:
-        if status < 0:  # The last traceback is not that of the command.
-            outcome, failure = Ending.UNCLASSIFIED, ""
-        else:
-            outcome, failure = pytest_verdict.read(folder) or failures.classify(output)
-        failure = failure or (f"Signal {-status} ended it." if status < 0 else f"It exited with {status}.")
+    def _verdict(self, status: int | None, output: str, folder: str, limit: float) -> tuple[Ending, str]:
+        has_signs = self.assertion_pattern or self.assertion_status is not None
         if self.assertion_pattern and (match := self.assertion_pattern.search(output)):
             return Ending.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
-        if self.assertion_pattern or self.assertion_status is not None:
+        if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
+            verdict = None if has_signs else pytest_verdict.read(folder) or failures.reported(output)
+            return verdict or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
+        if status < 0:  # The last traceback is not that of the command.
+            outcome, failure = Ending.UNCLASSIFIED, f"Signal {-status} ended it."
+        else:
+            outcome, failure = pytest_verdict.read(folder) or failures.classify(output)
+            failure = failure or f"It exited with {status}."
+        if has_signs:
             return Ending.ASSERTION_FAILED if status == self.assertion_status else Ending.ERROR, failure
         return outcome, failure

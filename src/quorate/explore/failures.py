@@ -5,7 +5,6 @@ without one, only the last uncaught exception does. What is not recognized stays
 """
 
 import re
-from collections.abc import Iterator
 from textwrap import dedent
 from typing import Final
 
@@ -61,23 +60,28 @@ _GO_ERROR: Final = re.compile(r"\berr(?:or)?\b|\bnil\b|\bfailed\b", re.IGNORECAS
 
 def classify(output: str) -> tuple[Ending, str]:
     """Return the outcome of a command that has failed with this output, and the lines that show it."""
+    if verdict := reported(output):
+        return verdict
     output = _COLOR.sub("", output) + "\n"
-    found = list(_go(output)) if re.search(r"^ *--- FAIL: ", output, re.MULTILINE) else []
+    crashes = [match for crash in _CRASHES for match in re.finditer(crash, output, re.MULTILINE)]
+    fatal = [match for match in crashes if match.re.groups == 1 or not match[1]]
+    if not (last := max(fatal, key=re.Match.end, default=None)):
+        return Ending.UNCLASSIFIED, tail(output)
+    # An assertion inside a library is that library's error.
+    frames = re.findall(r'File "(.*)", line', last[0])
+    in_library = frames and re.search(r"-packages/(?!.*(?:test|assert))", frames[-1])
+    return (Ending.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)
+
+
+def reported(output: str) -> tuple[Ending, str] | None:
+    """Return the verdict on the first failure in a test framework's report. Later ones may be its consequences."""
+    output = _COLOR.sub("", output) + "\n"
+    if re.search(r"^ *--- FAIL: ", output, re.MULTILINE) and (verdict := _go(output)):
+        return verdict
     for report in _REPORTS:
-        found = found or [_verdict(text, report) for text in re.findall(report, output, re.MULTILINE)]
-    if not found:
-        crashes = [match for crash in _CRASHES for match in re.finditer(crash, output, re.MULTILINE)]
-        fatal = [match for match in crashes if match.re.groups == 1 or not match[1]]
-        if last := max(fatal, key=re.Match.end, default=None):
-            # An assertion inside a library is that library's error.
-            frames = re.findall(r'File "(.*)", line', last[0])
-            in_library = frames and re.search(r"-packages/(?!.*(?:test|assert))", frames[-1])
-            found = [(Ending.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)]
-    for outcome in (Ending.ASSERTION_FAILED, Ending.ERROR):
-        for verdict in found:
-            if verdict[0] is outcome:
-                return verdict
-    return found[0] if found else (Ending.UNCLASSIFIED, tail(output))
+        if match := re.search(report, output, re.MULTILINE):
+            return _verdict(match[1], report)
+    return None
 
 
 def tail(output: str) -> str:
@@ -102,8 +106,8 @@ def head(text: str) -> str:
     return "\n".join([line for line in text.splitlines() if line.strip()][:_LINES])
 
 
-def _go(output: str) -> Iterator[tuple[Ending, str]]:
-    """Yield the first failure. A Go test continues after one, so a later comparison may only be its consequence.
+def _go(output: str) -> tuple[Ending, str] | None:
+    """Return the first failure. A Go test continues after one, so a later comparison may only be its consequence.
 
     ``t.Log``, ``t.Error(err)`` and ``t.Errorf`` print alike. So without testify, only the conventional "got …, want …"
     is taken for an assertion, and only if no other message precedes it.
@@ -112,9 +116,8 @@ def _go(output: str) -> Iterator[tuple[Ending, str]]:
         if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
             text = head(re.sub(r"(?m)^\s+", "", testify[1]))
             is_error = _ONLY_AN_ERROR.search(text) or re.match(r"Expected nil, but got: .*(?i:err)", text)
-            yield Ending.ERROR if is_error else Ending.ASSERTION_FAILED, text
-            return
+            return Ending.ERROR if is_error else Ending.ASSERTION_FAILED, text
         if _GO_ERROR.search(message) or _GO_COMPARISON.search(message):
             is_certain = position == 0 and not _GO_ERROR.search(message)
-            yield Ending.ASSERTION_FAILED if is_certain else Ending.UNCLASSIFIED, head(message)
-            return
+            return Ending.ASSERTION_FAILED if is_certain else Ending.UNCLASSIFIED, head(message)
+    return None

@@ -165,6 +165,7 @@ def _patterns(recordings: Sequence[Run]) -> Mapping[str, str]:
     similar: dict[str, dict[str, str]] = defaultdict(dict)
     for name in set.union(*names):
         pattern = _WORD.sub(lambda word: word[0] if word[0] in stable else "*", _UNIQUE.sub("*", glob.escape(name)))
+        pattern = "".join(each if each.isprintable() else "?" for each in pattern)  # The user must be able to paste it.
         similar[re.sub(r"\d+", "*", pattern)][name] = pattern
     return {
         name: re.sub(r"\*+", "*", pattern if len(set(group.values())) == 1 else general)

@@ -96,7 +96,7 @@ class _Test:
                 if not rule:
                     raise _SkippedError(facts["skipped"])
                 outcome, failure = Ending.ERROR, f"Skipped: {facts['skipped']}"
-            logs = [(parts, parts.control.requests()) for parts in map(Cluster._running, clusters.values())]
+            logs = [(parts, parts.control.requests(since=0)) for parts in map(Cluster._running, clusters.values())]
             began, ended = facts.get("began", time.time()), facts.get("ended", time.time())
             requests = [one for _, log in logs for one in log if began <= one.time <= ended]
             requests.sort(key=lambda one: one.time)

@@ -161,30 +161,29 @@ def _count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def junit(results: Iterable[Result], pytest: bool) -> str:
-    """Return XML with a suite for each test, and a case for each fault. A fault without a verdict is skipped."""
+def junit(result: Result) -> str:
+    """Return XML with a case for each fault. A fault without a verdict is skipped."""
     root = ElementTree.Element("testsuites")
-    for result in results:
-        suite = ElementTree.SubElement(root, "testsuite", name=result.name, time=f"{result.duration:.3f}")
-        for name, seconds, tag, message, text in _cases(result, pytest):
-            case = ElementTree.SubElement(suite, "testcase", classname=result.name, name=name, time=f"{seconds:.3f}")
-            if tag:
-                ElementTree.SubElement(case, tag, message=message).text = text
-        suite.set("tests", str(len(suite)))
-        for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
-            suite.set(attribute, str(len(suite.findall(f"*/{tag}"))))
-        ElementTree.SubElement(suite, "system-out").text = render(result, pytest)
+    suite = ElementTree.SubElement(root, "testsuite", name=result.name, time=f"{result.duration:.3f}")
+    for name, seconds, tag, message, text in _cases(result):
+        case = ElementTree.SubElement(suite, "testcase", classname=result.name, name=name, time=f"{seconds:.3f}")
+        if tag:
+            ElementTree.SubElement(case, tag, message=message).text = text
+    suite.set("tests", str(len(suite)))
+    for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
+        suite.set(attribute, str(len(suite.findall(f"*/{tag}"))))
+    ElementTree.SubElement(suite, "system-out").text = render(result, pytest=False)
     text = ElementTree.tostring(root, encoding="unicode")
     return re.sub("[^\t\n -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]", "?", text) + "\n"  # XML 1.0, section 2.2
 
 
-def _cases(result: Result, pytest: bool) -> Iterator[tuple[str, float, str, str, str]]:
+def _cases(result: Result) -> Iterator[tuple[str, float, str, str, str]]:
     yield "without faults", 0.0, "error" if result.error else "", summary(result), result.error
     found = {str(trial.fault): one for one in result.findings for trial in (one.trial, *one.others)}
     for trial in result.trials:
         name, seconds = str(trial.fault), trial.run.duration
         if finding := found.get(name):
-            yield name, seconds, "failure", trial.run.failure.partition("\n")[0], _finding(result, finding, pytest)
+            yield name, seconds, "failure", trial.run.failure.partition("\n")[0], _finding(result, finding, False)
         elif trial.ended(Ending.PASSED) or trial.ended(Ending.ERROR):
             yield name, seconds, "", "", ""
         else:

@@ -166,6 +166,11 @@ class _Search:
         if left:
             reason = "the search was interrupted" if options.stopped() else "the time budget was used up"
             result.notes.append(f"{left} of {len(faults)} faults were not tried, because {reason}.")
+        elif result.trials and not any(trial.run.fired for trial in result.trials):
+            result.error = (
+                f"None of the {len(result.trials)} faults was reached. The test's requests differ in each run, or it "
+                "ends all rules, for example with `quorate fault heal`."
+            )
         if self._kills_the_test or not any(fault.kind in plan.KILLS for fault in faults):
             result.notes.append("Kills need an application that runs in a child process of the test.")
         if not options.all_requests:

@@ -27,6 +27,17 @@ except OSError:
     print("CHECK: unknown")
     sys.exit(7)
 """
+RESETS_OR_HANGS = """
+import os, subprocess, sys, threading, redis
+
+def test_counter():
+    client = redis.Redis(*os.environ["REDIS_HOSTS"].split(":"))
+    count = client.incr("a")
+    threading.Thread(target=(stop := threading.Event()).wait).start()
+    assert count == 1
+    stop.set()
+    subprocess.run([sys.executable, "-m", "quorate", "fault", "reset"], check=True)
+"""
 LEAVES_A_DAEMON = """
 import os, sys, time
 if not os.fork():
@@ -86,6 +97,20 @@ def test_a_test_that_cannot_be_searched(script: str, text: str, tmp_path: Path) 
     assert done.returncode == 3, done
     assert text in done.stdout
     assert len(list(tmp_path.glob("run-*/zookeeper"))) == 1
+
+
+@pytest.mark.soak
+def test_a_failed_assertion_counts_before_a_reset_and_a_hang(tmp_path: Path) -> None:
+    (tmp_path / "test_app.py").write_text(RESETS_OR_HANGS)
+    options = ("--services=redis=1", "--late=0.1", "--limit=20")
+    done = explore(*options, "--", sys.executable, "-m", "pytest", tmp_path)
+    assert done.returncode == 1, done
+    assert "WRONG OUTCOME: lost response at redis INCRBY key=a #1" in done.stdout
+
+
+def test_a_search_that_cannot_start_writes_its_xml(tmp_path: Path) -> None:
+    assert main(["explore", "--reset=false", f"--junit-xml={tmp_path}/a.xml", "--", "true"]) == 125
+    assert ElementTree.parse(tmp_path / "a.xml").find("*/*/error") is not None
 
 
 @pytest.mark.parametrize("options", ["--jobs=0", "--jobs=2 --reset=true", "--budget=x", "--assertion-pattern=("])

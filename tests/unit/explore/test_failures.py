@@ -35,6 +35,13 @@ def test_what_could_be_either_is_not_classified(output: str) -> None:
     assert classify(output)[0] is Ending.UNCLASSIFIED
 
 
+@pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "junit", "pytest"])
+def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -> None:
+    assertion, error = (path.read_text("utf-8") for path in OUTPUTS if path.name.startswith(f"{framework}."))
+    assert classify(error + assertion)[0] is Ending.ERROR
+    assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
+
+
 def test_an_assertion_in_a_library_is_an_error() -> None:
     output = 'Traceback (most recent call last):\n  File "/site-packages/client/io.py", line 1, in f\nAssertionError\n'
     assert classify(output)[0] is Ending.ERROR

@@ -54,6 +54,10 @@ def test_random_and_numbered_names_become_patterns() -> None:
     ]
 
 
+def test_a_pattern_can_be_printed_and_pasted() -> None:
+    assert planned([request("create", "/a\t\udcff\0b")]) == ["create path=/a???b #1"]
+
+
 def test_only_workers_are_killed_and_counted() -> None:
     requests = [request("setData", "/a"), request("setData", "/a", pid=WORKER), request("setData", "/b", pid=0)]
     assert planned(requests, kind=Kind.KILL_BEFORE) == ["setData path=/a #1"]
@@ -100,7 +104,7 @@ def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None
     assert len(finding.others) == 2
     assert subject.rules[-2:] == [finding.trial.fault.rule, {}]
     assert 'zookeeper.faults.drop_response("setData", path="/a"' in report.render(result, pytest=True)
-    suite = ElementTree.fromstring(report.junit([result], pytest=False))[0]
+    suite = ElementTree.fromstring(report.junit(result))[0]
     assert (suite.get("failures"), suite.get("errors"), suite.get("skipped")) == ("3", "0", "0")
 
 
@@ -145,6 +149,10 @@ def test_a_fault_that_is_not_reached_moves_to_an_earlier_request_and_never_passe
     result = searched(Scripted(lambda rule: None if rule.get("skip") == 3 or "ms" in rule else Ending.PASSED))
     assert [trial.fault.skip for trial in result.trials if trial.fault.kind is Kind.LOST_RESPONSE] == [0, 2]
     assert result.trials[-1].verdict == "not reached"
+
+
+def test_a_search_that_reaches_no_fault_is_an_error() -> None:
+    assert "None of the" in searched(Scripted(lambda rule: None)).error
 
 
 def test_runs_that_collide_fall_back_to_one_job() -> None:

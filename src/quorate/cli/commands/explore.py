@@ -19,7 +19,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.explore import failures, report
 from quorate.explore.command import Command
 from quorate.explore.process import KeptProcess
-from quorate.explore.search import Options, search
+from quorate.explore.search import Options, Result, search
 from quorate.runtime.process import syscalls
 
 _NOT_SEARCHED: Final = 3
@@ -65,13 +65,16 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = functools.partial(_cluster, arguments, names, stopped, functools.cache(run_command.report))
         subject = Command(words, cluster, stopped, arguments.assertion_pattern, arguments.assertion_status)
         options = Options(jobs, times["budget"], arguments.all_requests, times["limit"], times["late"], stopped)
+        result = Result(subject.name)
         try:
             result = search(subject, options, run_command.report)
         except (QuorateError, OSError) as error:
-            run_command.report(str(error))
+            result.error = str(error)
+            run_command.report(result.error)
             return interrupts.INTERRUPTED if stopped() else run_command.NO_CLUSTER
-        if arguments.junit_xml:
-            Path(arguments.junit_xml).write_text(report.junit([result], pytest=False), encoding="utf-8")
+        finally:
+            if arguments.junit_xml and (result.error or result.runs):
+                Path(arguments.junit_xml).write_text(report.junit(result), encoding="utf-8")
         output.print_text("\n" + report.render(result, pytest=False))
         return interrupts.INTERRUPTED if stopped() else _NOT_SEARCHED if result.error else int(bool(result.findings))
 
