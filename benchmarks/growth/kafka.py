@@ -17,7 +17,7 @@ from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import Data, Service
 from benchmarks.kafka import raw
 from quorate.kafka.coordinator.internal_topics import partition_of
-from quorate.kafka.protocol import Api, decode_response
+from quorate.kafka.protocol import Api, ErrorCode, decode_response
 from quorate.kafka.protocol.batches import Record, build
 
 _TOPICS = [f"topic-{number}" for number in range(10)]
@@ -186,7 +186,11 @@ class Kafka(Service):
 
     def _create_all(self, names: Sequence[str], partitions: int) -> None:
         shape = {"num_partitions": partitions, "replication_factor": len(self.cluster.nodes)}
-        self.call(Api.CREATE_TOPICS, 7, topics=[{"name": name, **shape} for name in names], timeout_ms=600_000)
+        topics = [{"name": name, **shape} for name in names]
+        response = raw.call(self.wire, Api.CREATE_TOPICS, 7, topics=topics, timeout_ms=600_000)
+        # After a change of the controller, the broker forwards the request again.
+        if any(row["error_code"] not in (0, ErrorCode.TOPIC_ALREADY_EXISTS) for row in response["topics"]):
+            raise RuntimeError(f"CREATE_TOPICS failed: {str(response)[:500]}")
 
     def topics(self) -> None:
         for start in range(0, self.size, 10):
