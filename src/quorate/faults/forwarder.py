@@ -2,8 +2,10 @@
 
 import logging
 from collections.abc import Callable, Iterable
+from typing import cast
 
 from quorate.common.environment import Connection, Handler
+from quorate.runtime.net.stream import Stream
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +60,12 @@ class Forwarder:
     def writing_resumed(self) -> None:
         if self._server is not None:
             self._server.resume_reading()
+
+    def relay_eof(self) -> bool:
+        """Let the server decide which responses a client still gets after it has shut down its sending side."""
+        if self._server is not None:
+            cast(Stream, self._server).write_eof()
+        return self._server is not None
 
     def closed(self, reason: str) -> None:
         self._client = None

@@ -22,7 +22,7 @@ from quorate.faults.clients import Clients, Sender
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, crash, refund
 from quorate.runtime.net.asyncio_environment import Interception
-from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream
+from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
 _MESSAGE_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else, such as a four-letter word."""
@@ -402,6 +402,11 @@ class Interceptor:
     def writing_resumed(self) -> None:
         self._congested = False
         self._handler.writing_resumed()
+
+    def relay_eof(self) -> bool:
+        """Decline while a rule is at work, or a rule has killed the client. Both need ``closed`` at once."""
+        killed = self._sender is not None and self._sender.abandoned()
+        return not (killed or self._waiting or self._muted) and self._late is None and relay_eof(self._handler)
 
     def closed(self, reason: str) -> None:
         self._open, self._muted, self._late = False, True, None

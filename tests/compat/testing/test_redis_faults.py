@@ -116,6 +116,16 @@ def test_inline_commands_and_a_connection_that_is_no_longer_followed(cluster: Cl
         assert replies.readline() == b"+OK\r\n"
 
 
+def test_a_half_close_reaches_the_server(cluster: Cluster) -> None:
+    """The server replies to the earlier commands, and abandons the one that blocks."""
+    with socket.create_connection(cluster.redis.hosts[0], TIMEOUT_S) as sock, sock.makefile("rb") as replies:
+        cluster.redis[1].pause()
+        sock.sendall(b"ECHO last\r\nBLPOP empty 0\r\n")
+        sock.shutdown(socket.SHUT_WR)
+        cluster.redis[1].resume()
+        assert replies.read() == b"$4\r\nlast\r\n"
+
+
 def test_keys_and_writes_agree_with_the_server(cluster: Cluster) -> None:
     with redis.Redis(*cluster.redis.hosts[0], protocol=2, decode_responses=True) as server:
         described = {name.upper(): row for name, row in server.command().items()}

@@ -27,7 +27,7 @@ from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, Interception
 from quorate.runtime.net.listener import StreamListener
-from quorate.runtime.net.stream import Stream
+from quorate.runtime.net.stream import Stream, relay_eof
 from quorate.runtime.process.sd_notify import FAULTS
 
 _CLIENT: Final = 0
@@ -200,6 +200,9 @@ class _Proxy:
         if self._handler is not None:
             self._handler.writing_resumed()
 
+    def relay_eof(self) -> bool:
+        return not self.faults.delay and relay_eof(self._handler)  # It must not overtake delayed data.
+
     def closed(self, reason: str) -> None:
         if self._connection is None:
             self._end(reason)
@@ -241,6 +244,9 @@ class _Proxy:
 
     def send_file(self, file: File, offset: int, length: int) -> None:
         self._send(lambda connection: connection.send_file(file, offset, length), length)
+
+    def write_eof(self) -> None:
+        self._send(Stream.write_eof)
 
     def close(self) -> None:
         self._send(lambda connection: connection.close())

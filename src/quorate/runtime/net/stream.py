@@ -11,6 +11,7 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol, cast
 
 from quorate.common.disk import File
@@ -40,6 +41,15 @@ class _Write(Protocol):
 
 def _discard(data: bytes) -> None:
     """Ignore ``data``. This replaces ``write`` on a closing connection."""
+
+
+def relay_eof(handler: Handler | None) -> bool:
+    """Offer the peer's EOF to a handler. Return True if the handler will close the connection itself.
+
+    Only the handlers of a proxy have a method for that. For all others, a half-close ends the connection.
+    """
+    relay = getattr(handler, "relay_eof", None)
+    return relay is not None and bool(relay())
 
 
 class Stream(asyncio.BaseProtocol):
@@ -101,8 +111,11 @@ class Stream(asyncio.BaseProtocol):
             self.failed(error)
 
     def eof_received(self) -> bool:
-        """Let the transport close, unless reading is paused. In that case the EOF is read again after the pause."""
-        if not (self._reading or self._closed):
+        """Let the transport close, unless the handler relays the EOF, or reading is paused.
+
+        After a pause, the EOF is read again.
+        """
+        if not self._closed and (not self._reading or relay_eof(self._handler)):
             return True
         if self.queued():
             self._linger()
@@ -197,6 +210,12 @@ class Stream(asyncio.BaseProtocol):
                 self._linger()
             if self._sending is None:
                 self._finish(self._transport)
+
+    def write_eof(self) -> None:
+        """Shut down the sending side after the queued data. This is only for plain TCP, and without ``send_file``."""
+        if self._transport is not None and not self._transport.is_closing():
+            with suppress(OSError):  # The next read reports it.
+                self._transport.write_eof()
 
     def _finish(self, transport: asyncio.Transport) -> None:
         """Close the transport after it has been given the last byte."""
