@@ -25,8 +25,7 @@ from quorate.zookeeper.client import Request, WatchedEvent, requests
 from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Event, KeeperState, Op
-from quorate.zookeeper.protocol.handshake import HELPER_PASSWORD
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, HELPER_XID, Code, Event, KeeperState, Op
 from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
 __all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient", "four_letter_word"]
@@ -120,7 +119,7 @@ class ZooKeeperClient:
             tls=tls,
             credentials=credentials,
             timeout_ms=timeout_ms,
-            resume=(0, HELPER_PASSWORD),
+            xid=HELPER_XID,
         )
 
     async def __aenter__(self) -> Self:

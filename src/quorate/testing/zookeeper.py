@@ -14,6 +14,7 @@ from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
 from quorate.zookeeper.client.session import UnsentError
+from quorate.zookeeper.protocol.constants import HELPER_XID
 
 Value = TypeVar("Value")
 
@@ -78,7 +79,9 @@ class ZooKeeperService(HostsService):
 
         async def take_over() -> None:
             # The session moves to this client, and is closed with it.
-            taker = AsyncClient(self.hosts, tls=self.ssl_context(), credentials=self._login, resume=(id, password))
+            taker = AsyncClient(
+                self.hosts, tls=self.ssl_context(), credentials=self._login, resume=(id, password), xid=HELPER_XID
+            )
             try:
                 await taker.connect()
             finally:

@@ -140,6 +140,15 @@ def test_a_lost_response_hits_the_whole_window(cluster: Cluster) -> None:
         assert client.call(Op.CREATE, create_body("/window-2", b""))[-1].err == Code.NODE_EXISTS
 
 
+def test_a_helper_that_reconnects_is_not_the_application(cluster: Cluster) -> None:
+    zookeeper = cluster.zookeeper
+    with RawClient(*split_host_port(zookeeper.hosts)) as client:
+        client.call(Op.CREATE, create_body("/reread", b""))
+    with zookeeper.faults.drop_request("getData", path="/reread"):
+        zookeeper._run(lambda helper: helper.get("/reread"))
+    assert [each.operation for each in zookeeper.requests() if each.names.get("path") == ["/reread"]] == ["create"]
+
+
 def test_the_log_has_only_the_application_and_ends_with_a_reset() -> None:
     with running_cluster(kafka=1, zookeeper=zookeeper_spec(), kv=1, registry=1) as cluster:
         control = cluster._running().control

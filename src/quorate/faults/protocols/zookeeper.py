@@ -4,8 +4,7 @@ from struct import Struct, pack, unpack_from
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Request
-from quorate.zookeeper.protocol.constants import Code, Op
-from quorate.zookeeper.protocol.handshake import HELPER_PASSWORD
+from quorate.zookeeper.protocol.constants import HELPER_XID, Code, Op
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
 _WITH_PATH: Final[dict[int, str]] = {
@@ -60,9 +59,10 @@ class ZooKeeperAdapter(Adapter):
 
     def parse(self, message: bytes) -> Request | None:
         if not self._greeted:
-            self._greeted, self._own = True, message.startswith(HELPER_PASSWORD, 32)
+            self._greeted = True
             return None
         xid, op = unpack_from(">4si", message, 4)
+        self._own |= HELPER_XID <= int.from_bytes(xid) < 2 * HELPER_XID  # A ping has a fixed xid.
         if op not in OPERATIONS:
             return None
         try:

@@ -8,8 +8,7 @@ from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.registry.curator.tree_cache import BatchListener, TreeCache
 from quorate.zookeeper.client import Client, UnsentError, WatchedEvent, requests
-from quorate.zookeeper.protocol.constants import Event, KeeperState
-from quorate.zookeeper.protocol.handshake import HELPER_PASSWORD
+from quorate.zookeeper.protocol.constants import HELPER_XID, Event, KeeperState
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +40,7 @@ class Ensemble:
         scheme, secret = ("sasl", credentials[5:]) if credentials.startswith("sasl:") else ("digest", credentials)
         known = [(scheme, secret.encode())] if secret else []
         self.client = Client(env, servers, self._on_event, timeout_ms=SESSION_TIMEOUT // MILLISECOND, credentials=known)
-        self.client.session.password = HELPER_PASSWORD
+        self.client.session.xid = HELPER_XID
         self.cache = TreeCache(root, self.client.send, env.call_soon, listener)
         self.current = False
         """True once the subtree has been read on the current connection. A restored ensemble may have another one."""

@@ -47,6 +47,7 @@ class AsyncClient:
         max_buffer: The servers' ``jute.maxbuffer``, in bytes.
         resume: The id and password of an existing session to take over, or None for a new session.
         fail_fast: If false, requests wait for the servers instead of raising NoServerError.
+        xid: The number after which the xids of the requests start.
     """
 
     def __init__(
@@ -60,10 +61,11 @@ class AsyncClient:
         max_buffer: int = MAX_BUFFER,
         resume: tuple[int, bytes] | None = None,
         fail_fast: bool = True,
+        xid: int = 0,
     ) -> None:
         servers = [split_host_port(host) for host in hosts.split(",")] if isinstance(hosts, str) else hosts
         options = {"timeout_ms": timeout_ms, "credentials": credentials, "max_buffer": max_buffer}
-        self._open = partial(_QueueingClient, servers, watcher, tls, resume, fail_fast, options)
+        self._open = partial(_QueueingClient, servers, watcher, tls, resume, fail_fast, xid, options)
         self._client: _QueueingClient | None = None
 
     async def __aenter__(self) -> Self:
@@ -138,6 +140,7 @@ class _QueueingClient(Client):
         tls: ssl.SSLContext | None,
         resume: tuple[int, bytes] | None,
         fail_fast: bool,
+        xid: int,
         options: dict[str, Any],
     ) -> None:
         self._network = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, tls)
@@ -151,6 +154,7 @@ class _QueueingClient(Client):
         self._fail_fast = fail_fast
         self._waiting: deque[tuple[Sequence[Request], _Replies]] = deque()
         self._ended: asyncio.Future[None] = self._network.loop.create_future()
+        self.session.xid = xid
         if resume is not None:
             self.session.id, self.session.password = resume
         self.start()

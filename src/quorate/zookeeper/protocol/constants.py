@@ -118,6 +118,11 @@ NOTIFICATION_XID: Final = -1
 PING_XID: Final = -2
 AUTH_XID: Final = -4
 SET_WATCHES_XID: Final = -8
+HELPER_XID: Final = 1 << 29
+"""Quorate's own clients count their xids from here, which keeps them out of a test cluster's request log.
+
+Other clients start at 1, or at the Unix time, which is more than twice this number.
+"""
 
 READ: Final = 1
 WRITE: Final = 2

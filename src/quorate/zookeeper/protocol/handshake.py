@@ -22,8 +22,6 @@ _RESPONSE: Final = Struct(">iiiqi16s")
 _RESPONSE_READ_ONLY: Final = Struct(">iiiqi16s?")
 
 NO_PASSWORD = bytes(PASSWORD_BYTES)
-HELPER_PASSWORD = b"quorate-helper".ljust(PASSWORD_BYTES, b"\0")
-"""Servers ignore the password of a new session. With this one, Quorate's own clients stay out of the request log."""
 
 SASL_SERVICE = Service("zookeeper", "zk-sasl-md5")
 """The SASL service and server name, which are the same for all servers."""
