@@ -35,19 +35,18 @@ class Command:
             os.mkdir(folder := os.path.join(data_dir, "verdict"))
             with closing(KeptProcess(self.words, {**environment, **pytest_verdict.environment(folder)})) as process:
                 parts.control.request("command", pid=process.pid)
-                added = parts.control.request("add_rule", **rule) if rule else None
+                added = parts.control.request("add_rule", **rule) if rule else {}
                 started = time.monotonic()
                 status = process.run(limit, self.stopped)
                 duration = time.monotonic() - started
-                requests, output = parts.control.requests(since=0), process.output()
-            fired = added is not None and any(
-                row["fired"] for row in parts.control.request("rules") if row["id"] == added["id"]
-            )
-            if status == 0:
-                parts.control.request("remove_rules", id=None)
-                return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
-            outcome, failure = self._verdict(status, output, folder, limit)
-            return Run(outcome, failure, requests, fired, duration, None, process.pid)
+                # A stalled run is judged before it is ended, which may itself make an assertion fail.
+                requests = parts.control.requests(since=0)
+                fired = any(row["fired"] for row in parts.control.request("rules") if row["id"] == added.get("id"))
+                if status != 0:
+                    outcome, failure = self._verdict(status, process.output(), folder, limit)
+                    return Run(outcome, failure, requests, fired, duration, None, process.pid)
+            parts.control.request("remove_rules", id=None)
+            return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
 
     def _verdict(self, status: int | None, output: str, folder: str, limit: float) -> tuple[Ending, str]:
         has_signs = self.assertion_pattern or self.assertion_status is not None

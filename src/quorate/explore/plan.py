@@ -168,7 +168,7 @@ def _patterns(recordings: Sequence[Run]) -> Mapping[str, str]:
         pattern = "".join(each if each.isprintable() else "?" for each in pattern)  # The user must be able to paste it.
         similar[re.sub(r"\d+", "*", pattern)][name] = pattern
     return {
-        name: re.sub(r"\*+", "*", pattern if len(set(group.values())) == 1 else general)
+        name: re.sub(r"\*(?:[-_]*\*)+", "*", pattern if len(set(group.values())) == 1 else general)
         for general, group in similar.items()
         for name, pattern in group.items()
     }

@@ -48,10 +48,10 @@ class _Test:
         self._item = item
         self._specs = specs
         self._stopped = stopped
-        self._fixture_of: dict[str, str] = {}
+        self.fixture_of: dict[str, str] = {}
         for fixture, spec in specs.items():
             for service in spec.services:
-                if (other := self._fixture_of.setdefault(service, fixture)) != fixture:
+                if (other := self.fixture_of.setdefault(service, fixture)) != fixture:
                     raise _SkippedError(f"both {other} and {fixture} start {service}, and a rule can name only one")
 
     def _words(self, folder: str) -> list[str]:
@@ -74,14 +74,15 @@ class _Test:
                 "path": str(self._item.path),
                 "data_dirs": {fixture: cluster.data_dir for fixture, cluster in clusters.items()},
                 "rule": rule,
-                "fixture": rule and self._fixture_of[str(rule["service"])],
+                "fixture": rule and self.fixture_of[str(rule["service"])],
             }
             Path(folder, ORDER).write_text(json.dumps(order), encoding="utf-8")
             environment, cwd = os.environ | pytest_verdict.environment(folder), self._item.config.invocation_params.dir
-            with closing(KeptProcess(self._words(folder), environment, str(cwd))) as process:
-                started = time.monotonic()
-                status = process.run(limit, self._stopped)
-                duration, output = time.monotonic() - started, process.output()
+            # A stalled run is judged before it is ended, which may itself make an assertion fail.
+            process = stack.enter_context(closing(KeptProcess(self._words(folder), environment, str(cwd))))
+            started = time.monotonic()
+            status = process.run(limit, self._stopped)
+            duration = time.monotonic() - started
             facts = {name: value for one in pytest_verdict.reports(folder) for name, value in one.items()}
             if verdict := pytest_verdict.read(folder):
                 outcome, failure = verdict
@@ -91,7 +92,7 @@ class _Test:
                 outcome, failure = Ending.PASSED, ""
             else:
                 ending = f"Signal {-status} ended pytest." if status < 0 else f"pytest exited with {status}."
-                outcome, failure = Ending.ERROR, f"{ending}\n{failures.tail(output)}"
+                outcome, failure = Ending.ERROR, f"{ending}\n{failures.tail(process.output())}"
             if "skipped" in facts and outcome is not Ending.ASSERTION_FAILED:
                 if not rule:
                     raise _SkippedError(facts["skipped"])
@@ -158,6 +159,9 @@ class Searcher:
             made.user_properties = list(item.user_properties)
             item.ihook.pytest_runtest_logreport(report=made)
 
+        def skip(reason: str) -> None:
+            log("setup", "skipped", (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {reason}"))
+
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         started = time.monotonic()
         with _interruption() as stopped:
@@ -165,20 +169,24 @@ class Searcher:
                 specs = self._specs(item)
                 jobs = 1 if any(spec.fixed_ports for spec in specs.values()) else self._options.jobs
                 options = self._options._replace(jobs=jobs, stopped=stopped)
-                result = search(_Test(item, specs, stopped), options, _progress)
-                error, text = result.error, report.render(result, pytest=True)
+                result = search(test := _Test(item, specs, stopped), options, _progress)
             except _SkippedError as skipped:
-                log("setup", "skipped", (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {skipped}"))
+                skip(str(skipped))
             except (QuorateError, OSError) as failure:
-                if not stopped():  # Ctrl-C also stops the clusters.
-                    log("setup", "failed", str(failure))
+                log("setup", "failed", str(failure))
             else:
-                if not (error and stopped()):
-                    log("setup", "failed" if error else "passed", text if error else None)
-                if not error and result.findings:
+                text = report.render(result, test.fixture_of)
+                if result.findings:
+                    log("setup", "passed")
                     log("call", "failed", text)
-                elif not error:
+                elif stopped():
                     item.user_properties.append((_PROPERTY, text))
+                    skip("the search was interrupted")
+                elif result.error:
+                    log("setup", "failed", text)
+                else:
+                    item.user_properties.append((_PROPERTY, text))
+                    log("setup", "passed")
                     log("call", "passed")
             finally:
                 _progress("")
@@ -187,8 +195,8 @@ class Searcher:
         return True
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.when == "call":
-            self._has_findings |= report.failed
+        self._has_findings |= report.when == "call" and report.failed
+        if report.when == "teardown":
             self._texts += [(report.nodeid, str(text)) for name, text in report.user_properties if name == _PROPERTY]
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from textwrap import indent
 from typing import Final
 from xml.etree import ElementTree
@@ -54,17 +54,17 @@ def summary(result: Result) -> str:
     return f"{found} under {reached} ({_count(result.runs, 'run')}, {result.duration:.1f} s)."
 
 
-def render(result: Result, pytest: bool) -> str:
-    """Return the report. ``pytest`` is whether the test has the fixtures, and so gets its rules in Python."""
+def render(result: Result, fixtures: Mapping[str, str] | None = None) -> str:
+    """Return the report. With the names of the test's ``fixtures`` by service, its rules are in Python."""
     if result.error:
         first, _, rest = result.error.partition("\n")
         return printable(f"{first}\n{indent(rest, '    ')}".rstrip() + "\n", keep="\n")
-    blocks = [_finding(result, finding, pytest) for finding in result.findings]
+    blocks = [_finding(result, finding, fixtures) for finding in result.findings]
     blocks += [*_remarks(result), _tried(result.trials), _list("Not tried:", _not_tried(result)), summary(result)]
     return printable("\n\n".join(filter(None, blocks)).expandtabs(4) + "\n", keep="\n")
 
 
-def _finding(result: Result, finding: Finding, pytest: bool) -> str:
+def _finding(result: Result, finding: Finding, fixtures: Mapping[str, str] | None = None) -> str:
     fault, run, _ = finding.trial
     failure, usual = run.failure, max(recording.duration for recording in result.recordings)
     if run.duration > 3 * usual + 5:
@@ -72,12 +72,12 @@ def _finding(result: Result, finding: Finding, pytest: bool) -> str:
     position = next((index for index, request in enumerate(run.requests) if request.fault), 0)
     shown = [(index, one) for index, one in enumerate(run.requests) if _matters(one)]
     around = [pair for pair in shown if pair[0] < position][-3:] + [pair for pair in shown if pair[0] >= position][:6]
-    text = rule_text.render(fault.rule)
+    text = rule_text.render(fault.rule, fixtures[fault.target.service] if fixtures else "")
     fields = {
         "Fault": _EFFECTS[fault.kind].format_map(fault.action),
         "Failure": failure,
         "Requests": "\n".join(f"{'>' if index == position else ' '} {request}" for index, request in around),
-        "Replay": text.python if pytest else text.command,
+        "Replay": text.python if fixtures else text.command,
         "Also by": "\n".join(str(other.fault) for other in finding.others),
         "Fix": "\n".join(f"{title}: docs/testing.md#{title.lower().replace(' ', '-')}" for title in recipes(fault)),
     }
@@ -172,7 +172,7 @@ def junit(result: Result) -> str:
     suite.set("tests", str(len(suite)))
     for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
         suite.set(attribute, str(len(suite.findall(f"*/{tag}"))))
-    ElementTree.SubElement(suite, "system-out").text = render(result, pytest=False)
+    ElementTree.SubElement(suite, "system-out").text = render(result)
     text = ElementTree.tostring(root, encoding="unicode")
     return re.sub("[^\t\n -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]", "?", text) + "\n"  # XML 1.0, section 2.2
 
@@ -183,7 +183,7 @@ def _cases(result: Result) -> Iterator[tuple[str, float, str, str, str]]:
     for trial in result.trials:
         name, seconds = str(trial.fault), trial.run.duration
         if finding := found.get(name):
-            yield name, seconds, "failure", trial.run.failure.partition("\n")[0], _finding(result, finding, False)
+            yield name, seconds, "failure", trial.run.failure.partition("\n")[0], _finding(result, finding)
         elif trial.ended(Ending.PASSED) or trial.ended(Ending.ERROR):
             yield name, seconds, "", "", ""
         else:

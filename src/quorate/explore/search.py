@@ -6,11 +6,13 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
+from quorate.errors import QuorateError
 from quorate.explore import plan, state
 from quorate.explore.plan import Fault, Kind
 from quorate.explore.subject import Ending, Run, Subject
 
 _RECORDING_LIMIT: Final = 600.0
+_INTERRUPTED: Final = "The search was interrupted."
 _REPLAYS: Final = 3
 """The attempts to repeat a failure. A fault can need a certain order of the application's threads."""
 
@@ -79,7 +81,7 @@ class Result:
 
 
 def search(subject: Subject, options: Options, progress: Callable[[str], None]) -> Result:
-    """Search one test. ``progress`` gets a line for each step. Exceptions of ``subject.run`` pass through."""
+    """Search one test. ``progress`` gets a line for each step. Errors of ``subject.run`` pass through."""
     return _Search(subject, options, progress).run()
 
 
@@ -102,13 +104,21 @@ class _Search:
             self._try_faults()
             self._confirm()
         if self._options.stopped():
-            result.error = "" if result.trials else "The search was interrupted."
+            result.error = "" if result.trials else _INTERRUPTED
+            result.notes.insert(0, _INTERRUPTED)
         result.runs, result.duration = len(self._runs), time.monotonic() - self._started
         return result
 
     def _run(self, fault: Fault | None = None) -> Run:
-        self._runs.append(run := self._subject.run(fault.rule if fault else None, self._limit))
-        return run
+        """Run the test once. An interrupted run has no verdict, because Ctrl-C may also have stopped its cluster."""
+        stopped = self._options.stopped
+        try:
+            if not stopped():
+                self._runs.append(run := self._subject.run(fault.rule if fault else None, self._limit))
+        except (QuorateError, OSError):
+            if not stopped():
+                raise
+        return Run(Ending.STALLED) if stopped() else run
 
     def _each(self, work: Callable[[Item], Value], items: Sequence[Item]) -> Iterator[Value]:
         """Yield the results as they arrive. A single job runs on the caller's thread."""
@@ -164,12 +174,14 @@ class _Search:
                 self._progress(f"[{number}/{len(faults)}] {trial.verdict}: {trial.fault}")
         result.trials.sort(key=lambda trial: (list(Kind).index(trial.fault.kind), trial.fault.target, trial.fault.skip))
         if left:
-            reason = "the search was interrupted" if options.stopped() else "the time budget was used up"
-            result.notes.append(f"{left} of {len(faults)} faults were not tried, because {reason}.")
-        elif result.trials and not any(trial.run.fired for trial in result.trials):
+            reason = "" if options.stopped() else ", because the time budget was used up"
+            result.notes.append(f"{left} of {len(faults)} faults were not tried{reason}.")
+        if not any(trial.run.fired for trial in result.trials):
             result.error = (
-                f"None of the {len(result.trials)} faults was reached. The test's requests differ in each run, or it "
-                "ends all rules, for example with `quorate fault heal`."
+                "The time budget was used up before any fault was reached. The runs without faults count toward it."
+                if left
+                else f"None of the {len(result.trials)} faults was reached. The test's requests differ in each run, or "
+                "it ends all rules, for example with `quorate fault heal`."
             )
         if self._kills_the_test or not any(fault.kind in plan.KILLS for fault in faults):
             result.notes.append("Kills need an application that runs in a child process of the test.")
@@ -181,7 +193,7 @@ class _Search:
         options, recordings = self._options, self._result.recordings
         if self._kills_the_test and fault.kind in plan.KILLS:
             return Trial(fault, Run(Ending.UNCLASSIFIED))
-        if options.stopped() or 0 < options.budget < time.monotonic() - self._started:
+        if 0 < options.budget < time.monotonic() - self._started:
             return None
         run = self._run(fault)
         if options.stopped():

@@ -38,7 +38,8 @@ _TIME_OR_ID: Final = re.compile(
     r"|[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}"
 )
 """Times are masked even if the recordings agree on them, because the recordings may run in the same second."""
-_WORD: Final = re.compile(r"[^\W_]+")
+_WORD: Final = re.compile(r"[\w-]+")
+"""A random token may have any number of hyphens and underscores."""
 
 
 class StoredValue(NamedTuple):

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 from quorate.common.text_table import printable
 from quorate.faults.request_log import LoggedRequest
 
-_FIXTURES: Final = {"consul": "registry", "redis": "redis_sentinel"}
 _POSITIONAL: Final = ("operation", "error", "ms")
 _DEFAULTS: Final = {"skip": 0, "times": 1, "ms": 0, "after_commit": False, "application": False}
 _REQUESTS_SHOWN: Final = 8
@@ -22,14 +21,14 @@ class RuleText(NamedTuple):
     """Three ways to add the same rule."""
 
     python: str
-    """A call on the service's pytest fixture."""
+    """A call on the pytest ``fixture``, which by default has the service's name."""
     command: str
     """A line for a shell."""
     json: str
     """The body of a POST request."""
 
 
-def render(fields: Mapping[str, object]) -> RuleText:
+def render(fields: Mapping[str, object], fixture: str = "") -> RuleText:
     """Return the texts for the fields of ``add_rule``, without defaults and the ``ancestor`` of one run."""
     stated = {
         name: value
@@ -45,7 +44,7 @@ def render(fields: Mapping[str, object]) -> RuleText:
         option = f"--{name.replace('_', '-')}"
         words += [option] if value is True else [f"{option}={value}"] if str(value)[0] == "-" else [option, str(value)]
     return RuleText(
-        f"{_FIXTURES.get(service, service)}.faults.{action}({', '.join(arguments)})",
+        f"{fixture or service}.faults.{action}({', '.join(arguments)})",
         shlex.join(words),
         json.dumps(stated),
     )

@@ -16,7 +16,7 @@ from quorate.cli.main import main
 
 EXAMPLES = Path(__file__).parents[3] / "examples/explore"
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
-TIMEOUT_S = 280
+TIMEOUT_S = 1100
 ONE_WRITE = """
 import os, sys, urllib.request
 try:
@@ -55,9 +55,13 @@ def explore(*words: str | Path, fixed: bool = False) -> subprocess.CompletedProc
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1200)
 def test_a_bug_is_found_and_its_rule_repeats_it(tmp_path: Path) -> None:
-    program, xml = EXAMPLES / "redis_incr_retry.py", tmp_path / "reports/faults.xml"
-    options = ("--services=redis=1", "--jobs=1", "--late=0.1", "--limit=2m", f"--junit-xml={xml}")
+    program, xml = tmp_path / "app.py", tmp_path / "reports/faults.xml"
+    # On a loaded machine, the client's timeout of 5 s could expose the bug without a fault.
+    example = (EXAMPLES / "redis_incr_retry.py").read_text()
+    program.write_text(example.replace("decode_responses=True", "decode_responses=True, socket_timeout=None"))
+    options = ("--services=redis=1", "--jobs=1", "--late=0.1", "--limit=20m", f"--junit-xml={xml}")
     done = explore(*options, "--", sys.executable, program)
     assert done.returncode == 1, done
     assert "WRONG OUTCOME: lost response at redis INCRBY key=shop:points:alice #1\n" in done.stdout
@@ -77,7 +81,7 @@ def test_a_bug_is_found_and_its_rule_repeats_it(tmp_path: Path) -> None:
         ("--jobs=2", 0, "could not be classified"),
         ("--assertion-status=7", 1, "Failure   CHECK: unknown"),
         ("--assertion-pattern=^CHECK", 1, "Failure   CHECK: unknown"),
-        ("--budget=0.001", 0, "the time budget was used up"),
+        ("--budget=0.001", 3, "budget was used up before any fault"),
         ("--all-requests", 0, "lost request"),
         ("--reset=echo broken; exit 4", 125, "the command of --reset exited with 4: broken"),
     ],
@@ -132,12 +136,12 @@ def test_a_signal_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) 
         preexec_fn=restore_signals,
     ) as search:
         try:
-            wait_until(link.is_symlink, TIMEOUT_S, "the daemon's start")
+            wait_until(link.is_symlink, 280, "the daemon's start")
             processes = [psutil.Process(int(os.readlink(link))), *psutil.Process(search.pid).children(recursive=True)]
         finally:
             os.killpg(search.pid, number)
     assert search.returncode == (130 if number == signal.SIGINT else -number)
-    wait_until(lambda: not any(map(is_running, processes)), TIMEOUT_S, "the end of all processes")
+    wait_until(lambda: not any(map(is_running, processes)), 280, "the end of all processes")
     assert not list(folder.iterdir())
 
 

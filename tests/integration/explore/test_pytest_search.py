@@ -1,12 +1,15 @@
 """``pytest --quorate-explore``, and the verdict on a command that runs pytest."""
 
 import os
+import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
+from tests.support.processes import restore_signals, wait_until
 
 from quorate.explore import pytest_verdict
 from quorate.explore.subject import Ending
@@ -34,23 +37,67 @@ def increment(client):
 """
 
 
-def run(folder: Path, tests: str, *options: str, **variables: str) -> subprocess.CompletedProcess[str]:
+def start(folder: Path, tests: str, *options: str, **variables: str) -> subprocess.Popen[str]:
     (folder / "test_app.py").write_text(tests)
     (folder / "pytest.ini").write_text("[pytest]\nquorate_nodes = 1\n")
-    return subprocess.run(
+    return subprocess.Popen(
         [sys.executable, "-m", "pytest", "-p", "quorate.fixtures", "-ra", *options],
         cwd=folder,
         env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "COLUMNS": "200", **variables},
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
         text=True,
+        start_new_session=True,
+        preexec_fn=restore_signals,
     )
 
 
-def test_a_budget_leaves_only_the_recordings(tmp_path: Path) -> None:
-    tests = "def test_counter(client):\n    increment(client)\n"
-    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=1", "--quorate-budget=0.001")
+def run(folder: Path, tests: str, *options: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    with start(folder, tests, *options, **variables) as process:
+        stdout, stderr = process.communicate()
+    return subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
+
+
+@pytest.mark.timeout(1200)
+def test_ctrl_c_reports_the_faults_that_were_injected(tmp_path: Path) -> None:
+    """Two runs are recordings, the third loses a response, and the fourth waits for Ctrl-C."""
+    tests = """
+def test_counter(client):
+    os.mkdir(f"runs/{len(os.listdir('runs')) + 1}")
+    if os.path.exists("runs/4"):
+        threading.Event().wait()
+    client.retry(increment, client)
+    assert client.retry(client.get, "/count")[0] == b"1"
+"""
+    (runs := tmp_path / "runs").mkdir()
+    with start(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=1", "--quorate-limit=1200") as search:
+        try:
+            wait_until(lambda: (runs / "4").exists() or search.poll() is not None, 1100, "the fourth run")
+        finally:
+            if search.returncode is None:
+                os.killpg(search.pid, signal.SIGINT)
+        output = "".join(search.communicate())
+    assert search.returncode == pytest.ExitCode.INTERRUPTED, output
+    assert "assert b'2' == b'1'\n      after: lost response at zookeeper setData path=/count #1\n" in output
+    assert "The search was interrupted." in output
+    assert " 1 skipped in " in output
+
+
+@pytest.mark.soak
+def test_an_assertion_that_fails_because_a_stalled_run_is_ended_is_no_finding(tmp_path: Path) -> None:
+    tests = """
+def test_counter(client):
+    try:
+        increment(client)
+    except KazooException:
+        try:
+            threading.Event().wait()
+        finally:
+            assert False
+"""
+    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-limit=15", "--quorate-jobs=5")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "faults were not tried, because the time budget was used up" in done.stdout
+    assert "It was still running after 15 s" in done.stdout
 
 
 @pytest.mark.soak
@@ -59,7 +106,8 @@ def test_a_bug_is_found_in_the_call_with_fresh_state(tmp_path: Path) -> None:
 CALLS = []
 
 @pytest.mark.parametrize("_", ["a b::c[d]"])
-def test_counter(client, _):
+def test_counter(client, session_zookeeper, _):
+    # Replay
     CALLS.append(1)
     client.retry(increment, client)
     assert client.retry(client.get, "/count")[0] == b"%d" % len(CALLS)
@@ -67,14 +115,16 @@ def test_counter(client, _):
 def test_without_a_fixture():
     assert False
 """
-    done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-jobs=1", "--junitxml=junit.xml")
+    tests = CLIENT.replace("zookeeper", "session_zookeeper") + tests
+    done = run(tmp_path, tests, "--quorate-explore", "--quorate-jobs=1", "--junitxml=junit.xml")
     assert done.returncode == 1, done.stdout + done.stderr
     assert "1 failed, 1 deselected" in done.stdout
     (failure,) = ElementTree.parse(tmp_path / "junit.xml").iterfind(".//failure")
     assert "AssertionError: assert b'2' == b'1'" in str(failure.text)
     # The rule has no `skip`, although the fixture has sent the same request.
-    assert 'zookeeper.faults.drop_response("setData", path="/count"' in str(failure.text)
-    assert "skip=" not in str(failure.text)
+    (rule,) = re.findall(r"Replay +(.*)", str(failure.text))
+    assert rule == 'session_zookeeper.faults.drop_response("setData", path="/count", application=True)'
+    assert "AssertionError: assert b'2' == b'1'" in run(tmp_path, tests.replace("# Replay", rule)).stdout
 
 
 @pytest.mark.soak

@@ -88,7 +88,7 @@ def test_consul(cluster: Cluster) -> None:
 
 def test_redis(cluster: Cluster) -> None:
     def application(has_bug: bool) -> None:
-        with redis.Redis(*cluster.redis.hosts[0], db=3) as client:
+        with redis.Redis(*cluster.redis.hosts[0], db=3, socket_timeout=TIMEOUT_S) as client:
             client.set("lock", "me", ex=600)
             client.sadd("set", "a")
             for _ in range(1 + has_bug):

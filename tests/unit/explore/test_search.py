@@ -54,6 +54,10 @@ def test_random_and_numbered_names_become_patterns() -> None:
     ]
 
 
+def test_a_random_token_may_have_hyphens() -> None:
+    assert planned([request("create", "/t/qz-x_k")], [request("create", "/t/k3f")]) == ["create path=/t/* #1"]
+
+
 def test_a_pattern_can_be_printed_and_pasted() -> None:
     assert planned([request("create", "/a\t\udcff\0b")]) == ["create path=/a???b #1"]
 
@@ -103,7 +107,7 @@ def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None
     (finding,) = result.findings
     assert len(finding.others) == 2
     assert subject.rules[-2:] == [finding.trial.fault.rule, {}]
-    assert 'zookeeper.faults.drop_response("setData", path="/a"' in report.render(result, pytest=True)
+    assert ' zk.faults.drop_response("setData", path="/a"' in report.render(result, {"zookeeper": "zk"})
     suite = ElementTree.fromstring(report.junit(result))[0]
     assert (suite.get("failures"), suite.get("errors"), suite.get("skipped")) == ("3", "0", "0")
 
@@ -115,7 +119,7 @@ def test_faults_with_one_cause_are_one_finding_whose_rule_was_replayed() -> None
 def test_other_failures_are_listed_but_are_no_finding(outcome: Ending, heading: str) -> None:
     result = searched(Scripted(fails_at("drop_response", outcome=outcome)))
     assert not result.findings
-    assert heading in report.render(result, pytest=False)
+    assert heading in report.render(result)
 
 
 def test_kills_before_a_write_and_at_its_preparation_are_one_finding() -> None:
@@ -163,10 +167,25 @@ def test_runs_that_collide_fall_back_to_one_job() -> None:
     assert "one ran at a time" in result.notes[0]
 
 
-def test_the_budget_ends_the_search() -> None:
+def test_a_budget_that_leaves_no_fault_is_an_error() -> None:
     result = searched(Scripted(fails_at()), Options(budget=1e-9))
     assert (result.runs, result.trials) == (2, [])
-    assert "time budget" in result.notes[0]
+    assert "time budget" in result.error
+
+
+@pytest.mark.parametrize("action", ["error", "delay_response"])
+def test_the_runs_before_an_interruption_are_kept(action: str) -> None:
+    interrupted = threading.Event()
+
+    def behavior(rule: RuleFields) -> Ending:
+        if rule.get("action") == action:
+            interrupted.set()
+            raise OSError("Ctrl-C has also stopped the cluster")
+        return Ending.PASSED
+
+    result = searched(Scripted(behavior), Options(stopped=interrupted.is_set))
+    assert {trial.verdict for trial in result.trials} == {"passed"}
+    assert "The search was interrupted." in report.render(result)
 
 
 def test_a_test_behind_a_launcher_is_killed_only_once() -> None:

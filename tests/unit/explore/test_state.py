@@ -45,6 +45,7 @@ def test_only_what_the_recordings_agree_on_is_compared() -> None:
         lambda run: f"2031-05-06T07:08:{run // 2:02}Z",  # The recordings share a second.
         lambda run: f"19{run // 2:08}",
         lambda run: f"pid {4000 + run}",
+        lambda run: ["Zq3xA", "b7KpW", "m-R_t"][run],  # secrets.token_urlsafe
     ],
 )
 def test_times_and_random_words_are_ignored(varying: Callable[[int], str]) -> None:

@@ -71,11 +71,11 @@ def run(arguments: argparse.Namespace) -> int:
         except (QuorateError, OSError) as error:
             result.error = str(error)
             run_command.report(result.error)
-            return interrupts.INTERRUPTED if stopped() else run_command.NO_CLUSTER
+            return run_command.NO_CLUSTER
         finally:
             if arguments.junit_xml and (result.error or result.runs):
                 Path(arguments.junit_xml).write_text(report.junit(result), encoding="utf-8")
-        output.print_text("\n" + report.render(result, pytest=False))
+        output.print_text("\n" + report.render(result))
         return interrupts.INTERRUPTED if stopped() else _NOT_SEARCHED if result.error else int(bool(result.findings))
 
 
@@ -98,7 +98,7 @@ def _cluster(
 ) -> Iterator[tuple[str, Mapping[str, str]]]:
     if arguments.reset:
         with closing(KeptProcess(["sh", "-c", arguments.reset], os.environ)) as reset:
-            if (status := reset.run(arguments.timeout, stopped)) != 0 and not stopped():
+            if (status := reset.run(arguments.timeout, stopped)) != 0:
                 ending = f"took longer than {arguments.timeout:g} s" if status is None else f"exited with {status}"
                 raise QuorateError(
                     f"the command of --reset {ending}: {' '.join(failures.tail(reset.output()).split())}"
