@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 TIMEOUT_S = 60.0
 MOMENTS = {
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
-    "up": [("cb", 1), ("cb", 30), ("_preload", 2), ("_set_role", 4)],
+    "up": [("cb", 1), ("cb", 30), ("preload", 2), ("_set_role", 4)],
     "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
     "zookeeper": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("call_at", 1)],
 }
