@@ -67,7 +67,7 @@ def consoles(cluster: Running) -> list[psutil.Process]:
 
 
 def test_the_console_starts_on_demand(cluster: Running) -> None:
-    assert cluster.processes == 8, "only the members run until a browser connects"
+    assert cluster.processes == 9, "only eight members and the proxy of Redis run until a browser connects"
     shown(cluster.console + PAGES["keys"])
     (first,) = consoles(cluster)
     first.terminate()
