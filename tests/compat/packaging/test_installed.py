@@ -237,7 +237,8 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     """The listed modules are imported under the helper, by pytest or Alembic, or for their driver's connections."""
     drivers = [f"transactions.drivers.{name}" for name in ("aiomysql", "asyncpg", "mysqlclient", "psycopg", "pymysql")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
-    assert set(failed) <= {"alembic_plugin", "cluster.certificates", "fixtures", *drivers}
+    plugins = ("alembic_plugin", "fixtures", "explore.pytest_run", "explore.pytest_search")
+    assert set(failed) <= {"cluster.certificates", *plugins, *drivers}
 
 
 def test_actionlint_accepts_the_workflows() -> None:
