@@ -224,7 +224,7 @@ class Store:
             check(found, recovered)
         self.snapshot_zxid = found.snapshot_zxid
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
-        self._reset_due(found.tree)
+        self._reset_due(size_of(found.tree))
         self._txns_at -= len(found.tail)
         self._bytes_at -= sum([len(entry.payload) for entry in found.tail])
         if found.snapshot_zxid < 0:
@@ -434,7 +434,7 @@ class Store:
         compression = self._settings.compression
         installation = Installation(zxid, entries[0].zxid if entries else 0, compression)
         self._cancel_snapshot()
-        started_at = self._env.now()
+        started_at, tree_size = self._env.now(), size_of(tree)
         temporary, _ = snapshot_paths(zxid, PREFIX, compression)
 
         def written(error: StorageError | None) -> None:
@@ -466,7 +466,7 @@ class Store:
         def installed(error: StorageError | None) -> None:
             if error is None:
                 self._snapshot_done(zxid, started_at)
-                self._reset_due(tree)
+                self._reset_due(tree_size)
             finished(error)
 
         self._writer_of(tree, temporary, 0, written).start()
@@ -514,7 +514,7 @@ class Store:
         if self._writer is not None or self._exclusive or self._error is not None or zxid <= self.snapshot_zxid:
             self._end_later(done, self._error)
             return
-        self._reset_due(tree)
+        self._reset_due(size_of(tree))
         try:
             self.check_room(tree)
         except StorageError as error:
@@ -576,7 +576,7 @@ class Store:
             self._writer.cancel()
             self._writer = None
 
-    def _reset_due(self, tree: DataTree) -> None:
+    def _reset_due(self, tree_size: int) -> None:
         log = self._txn_log
         half = self._settings.snap_count // 2
         self._txns_at = log.appended_txns
@@ -585,7 +585,7 @@ class Store:
         self._txns_due = half + self._env.random.randrange(half)
         limit = self._settings.snap_size
         if limit is None:
-            limit = min(SNAP_SIZE, max(_REPLAYED_BYTES, _REPLAYED_TREES * size_of(tree)))
+            limit = min(SNAP_SIZE, max(_REPLAYED_BYTES, _REPLAYED_TREES * tree_size))
         self._bytes_due = limit * self._env.random.randrange(SNAP_SIZE // 2, SNAP_SIZE) // SNAP_SIZE
 
     # ---- sizes, for monitoring
