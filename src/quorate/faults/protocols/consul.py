@@ -83,7 +83,7 @@ class ConsulAdapter(Adapter):
         """The chunks of the current request that have arrived."""
         self._chunks_end = 0
         self._continued = False
-        """True once the client was told to send the body of the current request."""
+        """True once ``100 Continue`` has been sent for the current request."""
         self._head_only: deque[bool] = deque()
         """For each request that awaits its response, whether its method is HEAD."""
         self._chunked_response = False

@@ -62,7 +62,7 @@ class TopicResolver:
             for regex, (_, unchecked) in [*self._matches.items()]:
                 unchecked |= changed
                 if len(unchecked) > len(topics):
-                    del self._matches[regex]  # An expression that is no longer used must not collect names forever.
+                    del self._matches[regex]  # This bounds the memory of an unused expression.
 
     def _matching(self, regex: str) -> set[str]:
         topics = self.image.topics
