@@ -1,7 +1,8 @@
 """The proxy process, which gives a server that is not Quorate's the same faults per request as a member.
 
 The supervisor runs it as ``python -m quorate.faults.proxy SERVICE PORT ADDRESS…``. It listens on loopback, and connects
-only to these addresses and to those that their servers announce. It sends no request of its own.
+only to these addresses and to those that their servers announce. It sends requests of its own only for a rule: one
+without effect in place of a dropped request, or one that ends the client's session.
 """
 
 import logging
