@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 
-from quorate.explore import failures, pytest_verdict, state
+from quorate.explore import failures, state
 from quorate.explore.process import KeptProcess
 from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.testing.parts import ServiceSet
@@ -33,7 +33,7 @@ class Command:
     def run(self, rule: RuleFields | None, limit: float) -> Run:
         with self.cluster() as (data_dir, environment), closing(ServiceSet(data_dir)) as parts:
             os.mkdir(folder := os.path.join(data_dir, "verdict"))
-            with closing(KeptProcess(self.words, {**environment, **pytest_verdict.environment(folder)})) as process:
+            with closing(KeptProcess(self.words, failures.environment(environment, folder))) as process:
                 parts.control.request("command", pid=process.pid)
                 added = parts.control.request("add_rule", **rule) if rule else {}
                 started = time.monotonic()
@@ -43,23 +43,23 @@ class Command:
                 requests = parts.control.requests(since=0)
                 fired = any(row["fired"] for row in parts.control.request("rules") if row["id"] == added.get("id"))
                 if status != 0:
-                    outcome, failure = self._verdict(status, process.output(), folder, limit)
+                    output, alone = process.output(), status == 1 and all(one.pid == process.pid for one in requests)
+                    evidence = failures.read(folder, process.pid, output, alone=alone)
+                    outcome, failure = self._verdict(status, output, evidence, limit)
                     return Run(outcome, failure, requests, fired, duration, None, process.pid)
             parts.control.request("remove_rules", id=None)
             return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
 
-    def _verdict(self, status: int | None, output: str, folder: str, limit: float) -> tuple[Ending, str]:
+    def _verdict(
+        self, status: int | None, output: str, evidence: tuple[Ending, str] | None, limit: float
+    ) -> tuple[Ending, str]:
         has_signs = self.assertion_pattern or self.assertion_status is not None
         if self.assertion_pattern and (match := self.assertion_pattern.search(output)):
             return Ending.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
         if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
-            verdict = None if has_signs else pytest_verdict.read(folder) or failures.reported(output)
-            return verdict or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
-        if status < 0:  # The last traceback is not that of the command.
-            outcome, failure = Ending.UNCLASSIFIED, f"Signal {-status} ended it."
-        else:
-            outcome, failure = pytest_verdict.read(folder) or failures.classify(output)
-            failure = failure or f"It exited with {status}."
+            return (None if has_signs else evidence) or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
+        text = f"Signal {-status} ended it." if status < 0 else failures.tail(output) or f"It exited with {status}."
+        outcome, failure = evidence or (Ending.UNCLASSIFIED, text)
         if has_signs:
             return Ending.ASSERTION_FAILED if status == self.assertion_status else Ending.ERROR, failure
         return outcome, failure

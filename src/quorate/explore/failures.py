@@ -1,104 +1,114 @@
-"""Tells a failed assertion from another error, in the output of a test command that has failed.
+"""The verdict on a test command that has failed: only an assertion of the test itself is a wrong outcome.
 
-The output also has the tracebacks of workers that the test has restarted. So a test framework's own report decides, and
-without one, only the last uncaught exception does. What is not recognized stays unclassified.
+The output also has the tracebacks of workers, so it does not say why the command has ended. The verdict comes from a
+test framework's report, or from the command's own process. Whatever else happens is not classified.
 """
 
+import os
 import re
+from collections.abc import Mapping
+from pathlib import Path
 from textwrap import dedent
 from typing import Final
 
+from quorate.explore import pytest_verdict
+from quorate.explore.startup import sitecustomize
 from quorate.explore.subject import Ending
 
 _LINES: Final = 8
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
-_JAVA: Final = r"(?:[a-z]\w*\.)+[A-Z][\w$]*"
+_NODE_HOOK: Final = """process.on("uncaughtExceptionMonitor", (error) => {
+  if (process.listenerCount("uncaughtException") || !require("worker_threads").isMainThread) return;
+  const isCheck = !/^(fail|ifError|doesNot(Throw|Reject))$/.test(error?.operator);
+  const ending = error?.name !== "AssertionError" ? "ERROR" : isCheck ? "ASSERTION_FAILED" : "UNCLASSIFIED";
+  require("fs").writeFileSync(`${__dirname}/${process.pid}.uncaught`, `${ending}\\n${String(error)}`);
+});
+"""
+_JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n)(?:(?:\s.*|Caused by: .*)\n)*"
 _REPORTS: Final = (
     # pytest, without Quorate's plugin: the last "E" lines of a test, before its captured output
-    r"^((?:E .*\n)+)(?:\n?(?:\S+:\d+: \w*\n))?(?=[-_=]{3,} |_ \S.* _$)",
+    r"^_+ \S.* _+\n(?:.*\n)*?((?:E .*\n)+)(?:\n?(?:\S+:\d+: \w*\n))?(?=[-_=]{3,} |_ \S.* _$)",
     # unittest
     r"^(?:FAIL|ERROR): .*\n(?:.*\n)?-{70}\n(?:(?!={70}|-{70}).*\n)*  .*\n(\w.*\n(?:.+\n)*)",
     # node:test, with the reporters tap and spec
     r"^ *failureType: '(?!subtestsFailed)\w+'\n((?:(?! *(?:stack:|\.\.\.$)).*\n)+)",
-    r"^test at .*\n✖ .*\n((?:(?! +at |test at ).*\n)+)",
+    r"^test at .*\n✖ .*\n((?:(?! +at |test at ).*\n)+)(?: .*\n)*",
     # Jest
     r"^  ● (?!Console).*\n\n((?:(?! +at |[ >]+\d+ \||  ● ).*\n)+)",
     # JUnit, under Maven, Gradle, its console launcher and JUnitCore
-    rf"(?:<<< (?:FAILURE|ERROR)!\n| FAILED\n +|^ +=> |^\d+\) \S+\(\S+\)\n)({_JAVA}.*\n)",
-    # Rust's test harness names the thread after the test
-    r"^thread '(?!main'|<unnamed>|tokio-)[^']*'.* panicked at .*\n((?:(?!note: |stack backtrace).+\n)+)",
+    rf"(?:<<< (?:FAILURE|ERROR)!\n| FAILED\n +|^ +=> |^\d+\) \S+\(\S+\)\n){_JAVA}",
 )
-"""Each finds the failed tests in the report of one framework."""
-_CRASHES: Final = (
-    r"^(?:(Exception ignored|Exception in thread|future: |handle: ).*\n)?Traceback \(most recent call last\):\n"
-    r"(?: .*\n)+(?P<text>\w.*\n)",
-    # the first of an ExceptionGroup, after its causes
-    r"^ +\+-+(?:\+-+)? 1 -+\n(?: +\|.*\n)* +\|  .*\n +\| (?P<text>\w.*\n)",
-    r"^ *\^+\n\n?(?P<text>\w.*\n(?:(?! +at ).*\n){0,20})(?=(?:.*\n){1,200}?Node\.js v)",
-    rf'^Exception in thread "main" (?P<text>{_JAVA}.*\n)',
-    r"^thread 'main'.* panicked at .*\n(?P<text>(?:(?!note: |stack backtrace).+\n)+)",
-    r"^(?P<text>panic: .*\n)",
-)
-"""Each finds the uncaught exceptions of one language. A first group marks one that did not end the process."""
+"""Each matches the first failed test in the report of one framework. The group is its exception."""
 _ASSERTION: Final = re.compile(
     r"\A(?:[\w.]+\.)?(?:Assertion(?:Failed)?Error|ComparisonFailure|MultipleFailuresError)\b"
-    r"|\A(?:assert[ .(]|expect\(|assertion (?:`.*` )?failed)|^code: 'ERR_ASSERTION'",
+    r"|\A(?:assert[ .(]|expect\()|^code: 'ERR_ASSERTION'",
     re.MULTILINE,
 )
-_ONLY_AN_ERROR: Final = re.compile(
-    r"Unexpected exception thrown|Got unwanted (?:exception|rejection)|ifError got|\.not\.toThrow|\.is_ok\(\)"
-    r"|Received promise rejected|Received unexpected error"
+_DOUBT: Final = re.compile(
+    # The assertion came with another exception, or says only that a call has failed.
+    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow|Received promise rejected"
+    r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject))'|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
+    # A client library has raised it.
+    rf"|-packages/(?:{'|'.join(sitecustomize.CLIENTS)})/",
+    re.MULTILINE,
 )
-"""Assertions that only say that a call has failed."""
 _DIED: Final = re.compile(r"^signal: 'SIG|\A'test failed'|worker process .* was terminated", re.MULTILINE)
 """The report of a test whose process has ended without a result."""
-_RUST_ERROR: Final = re.compile(r"called `|.*: [A-Z]\w*(?: \{|\()")
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
-_GO_ERROR: Final = re.compile(r"\berr(?:or)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
+_GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
 
 
-def classify(output: str) -> tuple[Ending, str]:
-    """Return the outcome of a command that has failed with this output, and the lines that show it."""
-    if verdict := reported(output):
+def environment(base: Mapping[str, str], folder: str) -> dict[str, str]:
+    """Return ``base`` with the variables that make pytest, Python and Node.js report into the empty ``folder``."""
+    (hook := Path(folder, "uncaught.cjs").absolute()).write_text(_NODE_HOOK, encoding="utf-8")
+    paths = [os.path.dirname(sitecustomize.__file__), base.get("PYTHONPATH")]
+    return {
+        **base,
+        **pytest_verdict.environment(str(hook.parent)),
+        "PYTHONPATH": os.pathsep.join(filter(None, paths)),
+        "NODE_OPTIONS": f'{base.get("NODE_OPTIONS", "")} --require "{hook}"'.lstrip(),
+    }
+
+
+def read(folder: str, pid: int, output: str, *, alone: bool) -> tuple[Ending, str] | None:
+    """Return the verdict on the command with this ``pid`` and the lines that show it, or None without evidence.
+
+    ``alone`` says that the command's process was the only client, so that a Java stack trace is not a worker's.
+    """
+    if verdict := pytest_verdict.read(folder):
         return verdict
     output = _COLOR.sub("", output) + "\n"
-    crashes = [match for crash in _CRASHES for match in re.finditer(crash, output, re.MULTILINE)]
-    fatal = [match for match in crashes if match.re.groups == 1 or not match[1]]
-    if not (last := max(fatal, key=re.Match.end, default=None)):
-        return Ending.UNCLASSIFIED, tail(output)
-    # An assertion inside a library is that library's error.
-    frames = re.findall(r'File "(.*)", line', last[0])
-    in_library = frames and re.search(r"-packages/(?!.*(?:test|assert))", frames[-1])
-    return (Ending.ERROR, last["text"].strip()) if in_library else _verdict(last["text"], last.re.pattern)
-
-
-def reported(output: str) -> tuple[Ending, str] | None:
-    """Return the verdict on the first failure in a test framework's report. Later ones may be its consequences."""
-    output = _COLOR.sub("", output) + "\n"
-    if re.search(r"^ *--- FAIL: ", output, re.MULTILINE) and (verdict := _go(output)):
-        return verdict
-    for report in _REPORTS:
+    if re.search(r"^ *--- FAIL: ", output, re.MULTILINE):
+        return _go(output)
+    for report in (*_REPORTS, rf'^Exception in thread "main" {_JAVA}') if alone else _REPORTS:
         if match := re.search(report, output, re.MULTILINE):
-            return _verdict(match[1], report)
+            text = dedent(re.sub(r"(?m)^E ", "", match[1])).strip()
+            if _ASSERTION.search(text):
+                outcome = Ending.UNCLASSIFIED if _DOUBT.search(match[0]) else Ending.ASSERTION_FAILED
+            else:
+                outcome = Ending.UNCLASSIFIED if _DIED.search(text) else Ending.ERROR
+            return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
+    if (path := Path(folder, f"{pid}.uncaught")).exists() and (text := path.read_text("utf-8")):
+        ending, _, text = text.partition("\n")
+        return Ending[ending], head(text)
     return None
 
 
-def tail(output: str) -> str:
-    """Return the last lines that are not empty."""
-    return "\n".join([line for line in _COLOR.sub("", output).splitlines() if line.strip()][-_LINES:])
-
-
-def _verdict(text: str, source: str) -> tuple[Ending, str]:
-    """Return the verdict on the failure that the expression ``source`` has found."""
-    text = dedent(re.sub(r"(?m)^E ", "", text)).strip()
-    if _ASSERTION.search(text):
-        outcome = Ending.ERROR if _ONLY_AN_ERROR.search(text) else Ending.ASSERTION_FAILED
-    elif _DIED.search(text) or ("panicked" in source and not _RUST_ERROR.match(text)):
-        outcome = Ending.UNCLASSIFIED  # Rust prints the message of an assert! like that of any panic.
-    else:
-        outcome = Ending.ERROR
-    return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
+def _go(output: str) -> tuple[Ending, str] | None:
+    """Return testify's first failure. ``t.Log`` and ``t.Error`` print alike, so without it, all lines must compare."""
+    messages = _GO_MESSAGE.findall(output)
+    for message in messages:
+        if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
+            text = head(re.sub(r"(?m)^\s+", "", testify[1]))
+            if text.startswith("Received unexpected error"):
+                return Ending.ERROR, text
+            return Ending.UNCLASSIFIED if _GO_ERROR.search(text) else Ending.ASSERTION_FAILED, text
+        if _GO_ERROR.search(message):
+            return None
+    return (
+        (Ending.ASSERTION_FAILED, head(messages[0])) if messages and all(map(_GO_COMPARISON.search, messages)) else None
+    )
 
 
 def head(text: str) -> str:
@@ -106,18 +116,6 @@ def head(text: str) -> str:
     return "\n".join([line for line in text.splitlines() if line.strip()][:_LINES])
 
 
-def _go(output: str) -> tuple[Ending, str] | None:
-    """Return the first failure. A Go test continues after one, so a later comparison may only be its consequence.
-
-    ``t.Log``, ``t.Error(err)`` and ``t.Errorf`` print alike. So without testify, only the conventional "got …, want …"
-    is taken for an assertion, and only if no other message precedes it.
-    """
-    for position, message in enumerate(_GO_MESSAGE.findall(output)):
-        if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
-            text = head(re.sub(r"(?m)^\s+", "", testify[1]))
-            is_error = _ONLY_AN_ERROR.search(text) or re.match(r"Expected nil, but got: .*(?i:err)", text)
-            return Ending.ERROR if is_error else Ending.ASSERTION_FAILED, text
-        if _GO_ERROR.search(message) or _GO_COMPARISON.search(message):
-            is_certain = position == 0 and not _GO_ERROR.search(message)
-            return Ending.ASSERTION_FAILED if is_certain else Ending.UNCLASSIFIED, head(message)
-    return None
+def tail(output: str) -> str:
+    """Return the last lines that are not empty."""
+    return "\n".join([line for line in _COLOR.sub("", output).splitlines() if line.strip()][-_LINES:])

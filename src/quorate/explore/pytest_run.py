@@ -5,7 +5,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,6 +13,7 @@ import pytest
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
+from quorate.explore.startup.sitecustomize import classify
 
 if TYPE_CHECKING:
     from quorate.testing import Cluster
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 ORDER: Final = "order.json"
 """The file in the folder of the reports that makes a process run a single test. See ``SingleTest``."""
 
-_CLIENTS: Final = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "redis", "valkey", "quorate")
-"""The packages whose own assertions are errors of a client, and no verdict of the test."""
 _RAISED: Final = re.compile(r"^(?!Traceback|During handling|The above)[A-Za-z_][\w.]*(?::.*)?$", re.MULTILINE)
 """The line of a traceback that names an exception."""
 _LINES: Final = 8
@@ -64,34 +63,19 @@ class Reporter:
             self._write(outcome="ERROR", failure=f"{report.longrepr}\nin {item.nodeid}")
         elif report.failed and call.excinfo is not None:
             # A fixture that fails has kept the test from running, so there is no outcome that could be wrong.
-            wrong = [one for one in _leaves(call.excinfo.value) if _is_assertion(one) and call.when != "setup"]
-            error = wrong[0] if wrong else call.excinfo.value
-            lines = f"{type(error).__name__}: {error}".removesuffix(": ").splitlines()[:_LINES]
-            outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else "ASSERTION_FAILED" if wrong else "ERROR"
+            error = call.excinfo.value
+            outcome, text = classify(error, () if call.when == "setup" else (AssertionError, pytest.fail.Exception))
+            lines = text.splitlines()[:_LINES]
+            outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else outcome
             if "Incompatible Exception Representation" in lines[0]:
                 # testtools gives pytest only the text of a traceback, whatever the exception was.
                 lines = _RAISED.findall(str(error))[-1:]
                 is_wrong = re.match(r"[\w.]*(Assertion|Mismatch)Error", lines[0])
-                outcome = "ASSERTION_FAILED" if is_wrong else "ERROR"
+                is_chained = re.search("During handling of|The above exception", str(error))
+                outcome = "ERROR" if not is_wrong else "UNCLASSIFIED" if is_chained else "ASSERTION_FAILED"
             own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
             where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
             self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for member in error.exceptions:
-            yield from _leaves(member)
-    else:
-        yield error
-
-
-def _is_assertion(error: BaseException) -> bool:
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    package = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] if trace else ""
-    return isinstance(error, AssertionError | pytest.fail.Exception) and package not in _CLIENTS
 
 
 class SingleTest(Reporter):

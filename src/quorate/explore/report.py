@@ -51,7 +51,9 @@ def summary(result: Result) -> str:
         return result.error.partition("\n")[0]
     found = _count(len(result.findings), "wrong outcome") if result.findings else "No wrong outcome"
     reached = _count(sum(trial.run.fired for trial in result.trials), "fault")
-    return f"{found} under {reached} ({_count(result.runs, 'run')}, {result.duration:.1f} s)."
+    unknown = sum(trial.ended(Ending.UNCLASSIFIED) for trial in result.trials)
+    doubt = f" {_count(unknown, 'failure')} could not be classified; see the warning." if unknown else ""
+    return f"{found} under {reached} ({_count(result.runs, 'run')}, {result.duration:.1f} s).{doubt}"
 
 
 def render(result: Result, fixtures: Mapping[str, str] | None = None) -> str:
@@ -108,7 +110,7 @@ def _remarks(result: Result) -> Iterator[str]:
     )
     yield _list(
         "Warning: these failures could not be classified, and may be wrong outcomes. "
-        "See --assertion-pattern and --assertion-status:",
+        "Assert outside of `except`, or give `quorate explore` --assertion-pattern or --assertion-status:",
         _grouped((trial.run.failure, trial) for trial in having(Ending.UNCLASSIFIED)),
     )
     yield _list(
@@ -148,8 +150,13 @@ def _tried(trials: Sequence[Trial]) -> str:
 
 def _not_tried(result: Result) -> list[str]:
     missed = [str(trial.fault) for trial in result.trials if not trial.run.fired]
-    unread = [sentence for run in result.recordings if run.state for sentence in run.state.unread]
-    return [*result.notes, *dict.fromkeys(unread), *(f"Not reached: {fault}" for fault in missed)]
+    runs = [("without faults", run) for run in result.recordings]
+    runs += [(f"after {trial.fault}", trial.run) for trial in result.trials]
+    unread: dict[str, str] = {}
+    for when, run in runs:
+        for service, reason in run.state.unread if run.state else ():
+            unread.setdefault(service, f"The final state of {service} was not compared ({when}): {reason}")
+    return [*result.notes, *unread.values(), *(f"Not reached: {fault}" for fault in missed)]
 
 
 def _list(heading: str, items: Sequence[str]) -> str:

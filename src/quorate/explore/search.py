@@ -206,7 +206,7 @@ class _Search:
             self._kills_the_test |= len({request.pid for request in run.requests}) == 1
         states = [recording.state for recording in recordings if recording.state is not None]
         if run.fired and run.outcome is Ending.PASSED and states and run.state is not None:
-            return Trial(fault, run._replace(state=None), state.compare(states, run.state))
+            return Trial(fault, run._replace(state=run.state._replace(entries=())), state.compare(states, run.state))
         return Trial(fault, run)
 
     def _confirm(self) -> None:

@@ -52,14 +52,15 @@ class StoredValue(NamedTuple):
     """The partition within which the entries are ordered, or None if they have no order."""
     lock: str = ""
     """The reason why the entry may be a lock, as a clause."""
+    service: str = ""
 
 
 class State(NamedTuple):
     """The entries of all resources that a run has written."""
 
     entries: Sequence[StoredValue] = ()
-    unread: Sequence[str] = ()
-    """A sentence for each service whose state could not be read. Such a state is not compared."""
+    unread: Sequence[tuple[str, str]] = ()
+    """Each service whose state could not be read, with the reason. Only the other services are compared."""
 
 
 def capture(parts: ServiceSet, requests: Sequence[LoggedRequest]) -> State:
@@ -72,9 +73,9 @@ def capture(parts: ServiceSet, requests: Sequence[LoggedRequest]) -> State:
         try:
             if len(names) >= _LIMIT:
                 raise ClusterError(f"the test writes {len(names)} {selector}s, and the limit is {_LIMIT - 1}")
-            entries += read(parts, names, own) if names else ()
+            entries += [entry._replace(service=service) for entry in read(parts, names, own)] if names else ()
         except (QuorateError, OSError) as error:
-            unread.append(f"the final state of {service} was not compared: {error}")
+            unread.append((service, str(error)))
     return State(entries, unread)
 
 
@@ -225,8 +226,10 @@ def compare(recordings: Sequence[State], state: State) -> list[str]:
     Times, UUIDs and all words that are not in every recording are ignored, in names as in values. If the recordings
     still disagree about a resource, only its number of entries is compared, provided that they agree on that.
     """
-    if not recordings or any(one.unread for one in (*recordings, state)):
-        return []
+    unread = {service for one in (*recordings, state) for service, _ in one.unread}
+    *recordings, state = (
+        State([entry for entry in one.entries if entry.service not in unread]) for one in (*recordings, state)
+    )
     texts = [" ".join(f"{entry.resource} {entry.value}" for entry in one.entries) for one in recordings]
     stable = set.intersection(*(set(_WORD.findall(_TIME_OR_ID.sub("*", text))) for text in texts))
 

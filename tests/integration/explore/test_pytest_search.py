@@ -197,7 +197,10 @@ def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
         "pytest.fail('twice')": "ASSERTION_FAILED Failed: twice",
         r"pytest.fail('NOTE: Incompatible Exception Representation\n  File\nOSError: x')": "ERROR OSError: x",
         "with pytest.raises(OSError): pass": "ASSERTION_FAILED Failed: DID NOT RAISE",
-        "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
+        "raise ExceptionGroup('', [AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
+        "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "UNCLASSIFIED AssertionError: x",
+        "try: 1 / 0\n    except Exception: pytest.fail('x')": "UNCLASSIFIED Failed: x",
+        "try: assert 0\n    except AssertionError: pytest.fail('x')": "ASSERTION_FAILED Failed: x",
         "exec('assert False', {'__name__': 'kafka.conn'})": "ERROR AssertionError",
         "request.getfixturevalue('kv')": "ERROR UsageError: the fixture kv starts its own cluster",
     }

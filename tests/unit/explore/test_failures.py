@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from quorate.explore.failures import classify
+from quorate.explore import failures
 from quorate.explore.subject import Ending
 
 OUTPUTS = sorted((Path(__file__).parent / "outputs").iterdir())
+
+
+def classify(output: str, alone: bool = True) -> tuple[Ending, str]:
+    return failures.read("/nonexistent", 0, output, alone=alone) or (Ending.UNCLASSIFIED, "")
 
 
 @pytest.mark.parametrize("path", OUTPUTS, ids=[path.stem for path in OUTPUTS])
@@ -28,7 +32,9 @@ def test_real_output(path: Path) -> None:
         "retrying after AssertionError\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: kafka: broker not available\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: Pay() = EOF, want nil\nFAIL\n",
-        "thread 'pays' panicked at src/lib.rs:3:5:\nthe balance is 70\n",
+        "--- FAIL: TestPay (0.00s)\n    pay_test.go:8: got 1 of expected 3\n    pay_test.go:9: EOF\nFAIL\n",
+        "1) pays(T)\njava.lang.AssertionError: lost\n\tat org.junit.Assert.fail(Assert.java:89)\n\tat T.a(T.java:2)\n",
+        'Exception in thread "main" java.lang.AssertionError\n\tat T.main(T.java:2)\nCaused by: java.io.IOException\n',
     ],
 )
 def test_what_could_be_either_is_not_classified(output: str) -> None:
@@ -42,6 +48,5 @@ def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -
     assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
 
 
-def test_an_assertion_in_a_library_is_an_error() -> None:
-    output = 'Traceback (most recent call last):\n  File "/site-packages/client/io.py", line 1, in f\nAssertionError\n'
-    assert classify(output)[0] is Ending.ERROR
+def test_a_java_stack_trace_may_be_that_of_a_worker() -> None:
+    assert classify('Exception in thread "main" java.lang.AssertionError\n', alone=False)[0] is Ending.UNCLASSIFIED

@@ -11,6 +11,7 @@ import pytest
 from quorate.explore import plan, report
 from quorate.explore.plan import Fault, Kind, Target
 from quorate.explore.search import Options, Result, search
+from quorate.explore.state import State
 from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.faults.request_log import LoggedRequest
 
@@ -200,3 +201,15 @@ def test_each_recipe_exists() -> None:
     for target in (*kafka, Target("zookeeper", "create", ()), Target("redis", "SET", ())):
         for kind in Kind:
             assert set(report.recipes(Fault(kind, target, {}, 0))) <= set(headings)
+
+
+def test_a_state_that_could_not_be_read_after_a_fault_is_reported() -> None:
+    class Unreadable:
+        name = "test"
+
+        def run(self, rule: RuleFields | None, limit: float) -> Run:
+            final = State(unread=[("kafka", "it is down")] if rule else [])
+            return Run(Ending.PASSED, "", [request("setData", "/a")], bool(rule), state=final, pid=TEST)
+
+    text = report.render(search(Unreadable(), Options(), print))
+    assert "The final state of kafka was not compared (after lost response at zookeeper setData" in text

@@ -35,7 +35,13 @@ def test_only_what_the_recordings_agree_on_is_compared() -> None:
     assert compare([topic("a", "a", "b"), topic("a", "b", "b")], topic("a", "b")) == [
         "a count differs: topic orders has 2 entries, and 3 without the fault"
     ]
-    assert compare([topic("a")] * 2, State(unread=["the broker is down"])) == []
+
+
+def test_only_the_service_that_could_not_be_read_is_not_compared() -> None:
+    record, key = StoredValue("topic a", "x", service="kafka"), StoredValue("key b", "1", service="redis")
+    whole, partial = State([record, key]), State([key._replace(value="2")], [("kafka", "the broker is down")])
+    assert compare([whole] * 2, partial) == ["a value differs: key b has 2, and 1 without the fault"]
+    assert compare([partial] * 2, whole) == ["a value differs: key b has 1, and 2 without the fault"]
 
 
 @pytest.mark.parametrize(

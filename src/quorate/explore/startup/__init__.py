@@ -1,0 +1,1 @@
+"""The folder that a search puts on the ``PYTHONPATH`` of its command."""

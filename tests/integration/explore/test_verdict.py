@@ -1,0 +1,55 @@
+"""The verdict on scripts in real processes. Only the command's own exception counts, never that of a worker."""
+
+import os
+import shutil
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from quorate.explore import failures
+from quorate.explore.process import KeptProcess
+from quorate.explore.subject import Ending
+
+WRONG, ERROR, UNKNOWN = Ending.ASSERTION_FAILED, Ending.ERROR, Ending.UNCLASSIFIED
+PYTHON, NODE = (sys.executable, "-c"), ("node", "-e")
+WORKER = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'assert 0'])\n"
+NODE_WORKER = "child_process.spawnSync('node', ['-e', 'assert(0)'], {stdio: 'inherit'});"
+UNITTEST = "import unittest\nclass T(unittest.TestCase):\n def test(self):\n  {}\nunittest.main()"
+CASES = {
+    "assertion": (*PYTHON, "import atexit; atexit.register(print, 'OSError: closed'); assert 0", WRONG),
+    "error": (*PYTHON, WORKER + "raise OSError", ERROR),
+    "exit": (*PYTHON, WORKER + "sys.exit(1)", UNKNOWN),
+    "exit with a text": (*PYTHON, WORKER + "sys.exit('timed out')", UNKNOWN),
+    "fork": (*PYTHON, "import os\nassert os.fork()\nos.wait()\nexit(1)", UNKNOWN),
+    "shell": ("sh", "-c", f"'{sys.executable}' -c 'assert 0'; exit 1", UNKNOWN),
+    "except": (*PYTHON, "try: 1 / 0\nexcept Exception: assert False", UNKNOWN),
+    "finally": (*PYTHON, "try: 1 / 0\nfinally: assert False", UNKNOWN),
+    "library": (*PYTHON, "exec('assert 0', {'__name__': 'kafka.conn'})", ERROR),
+    "unittest": (*PYTHON, UNITTEST.format("self.assertEqual(1, 2)"), WRONG),
+    "unittest, except": (*PYTHON, UNITTEST.format("try: 1 / 0\n  except Exception: self.fail()"), UNKNOWN),
+    "node": (*NODE, "(async () => assert.equal(1, 2))()", WRONG),
+    "node, error": (*NODE, NODE_WORKER + "throw Error('lost')", ERROR),
+    "node, exit": (*NODE, NODE_WORKER + "process.exit(1)", UNKNOWN),
+    "node, catch": (*NODE, "try { lost() } catch { assert.fail('no') }", UNKNOWN),
+    "node:test, catch": (*NODE, "require('node:test')('a', () => assert.fail('no'))", UNKNOWN),
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_script(name: str, tmp_path: Path) -> None:
+    *words, expected = CASES[name]
+    if not shutil.which(str(words[0])):
+        pytest.skip(f"{words[0]} is not installed")
+    with closing(KeptProcess(list(map(str, words)), failures.environment(os.environ, str(tmp_path)))) as process:
+        assert process.run(280) == 1
+        verdict = failures.read(str(tmp_path), process.pid, process.output(), alone=False)
+    assert (verdict[0] if verdict else UNKNOWN) is expected, verdict
+
+
+def test_the_users_sitecustomize_still_runs(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text("import sys; sys.mine = 7")
+    environment = failures.environment({"PYTHONPATH": str(tmp_path)}, str(tmp_path))
+    with closing(KeptProcess([*PYTHON, "import sys; sys.exit(sys.mine)"], environment)) as process:
+        assert process.run(280) == 7
