@@ -43,8 +43,8 @@ class Command:
                 requests = parts.control.requests(since=0)
                 fired = any(row["fired"] for row in parts.control.request("rules") if row["id"] == added.get("id"))
                 if status != 0:
-                    output, alone = process.output(), status == 1 and all(one.pid == process.pid for one in requests)
-                    evidence = failures.read(folder, process.pid, output, alone=alone)
+                    output = process.output()
+                    evidence = failures.read(folder, process.pid, output, clients={one.pid for one in requests})
                     outcome, failure = self._verdict(status, output, evidence, limit)
                     return Run(outcome, failure, requests, fired, duration, None, process.pid)
             parts.control.request("remove_rules", id=None)

@@ -1,12 +1,12 @@
 """The verdict on a test command that has failed: only an assertion of the test itself is a wrong outcome.
 
 The output also has the tracebacks of workers, so it does not say why the command has ended. The verdict comes from a
-test framework's report, or from the command's own process. Whatever else happens is not classified.
+test framework's report, or from the command's script. Whatever else happens is not classified.
 """
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from textwrap import dedent
 from typing import Final
@@ -17,13 +17,19 @@ from quorate.explore.subject import Ending
 
 _LINES: Final = 8
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
-_NODE_HOOK: Final = """process.on("uncaughtExceptionMonitor", (error) => {
-  if (process.listenerCount("uncaughtException") || !require("worker_threads").isMainThread) return;
+_NODE_HOOK: Final = r"""if (process.env.QUORATE_EXPLORE_SCRIPT) return;
+if (/\/(npm|npx|pnpm|yarn)(-cli)?(\.c?js)?$/.test(process.argv[1])) return;
+const report = (text) => require("fs").writeFileSync(`${__dirname}/${process.pid}.uncaught`, text);
+process.env.QUORATE_EXPLORE_SCRIPT = process.pid;
+report("");
+process.on("uncaughtExceptionMonitor", (error) => {
+  if (process.listenerCount("uncaughtException")) return;
   const isCheck = !/^(fail|ifError|doesNot(Throw|Reject))$/.test(error?.operator);
   const ending = error?.name !== "AssertionError" ? "ERROR" : isCheck ? "ASSERTION_FAILED" : "UNCLASSIFIED";
-  require("fs").writeFileSync(`${__dirname}/${process.pid}.uncaught`, `${ending}\\n${String(error)}`);
+  report(`${ending}\n${String(error)}`);
 });
 """
+"""The twin of ``sitecustomize``. A package manager is a launcher, and no script."""
 _JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n)(?:(?:\s.*|Caused by: .*)\n)*"
 _REPORTS: Final = (
     # pytest, without Quorate's plugin: the last "E" lines of a test, before its captured output
@@ -66,21 +72,23 @@ def environment(base: Mapping[str, str], folder: str) -> dict[str, str]:
     return {
         **base,
         **pytest_verdict.environment(str(hook.parent)),
+        "QUORATE_EXPLORE_SCRIPT": "",
         "PYTHONPATH": os.pathsep.join(filter(None, paths)),
         "NODE_OPTIONS": f'{base.get("NODE_OPTIONS", "")} --require "{hook}"'.lstrip(),
     }
 
 
-def read(folder: str, pid: int, output: str, *, alone: bool) -> tuple[Ending, str] | None:
+def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tuple[Ending, str] | None:
     """Return the verdict on the command with this ``pid`` and the lines that show it, or None without evidence.
 
-    ``alone`` says that the command's process was the only client, so that a Java stack trace is not a worker's.
+    ``clients`` are the processes that have sent requests.
     """
     if verdict := pytest_verdict.read(folder):
         return verdict
     output = _COLOR.sub("", output) + "\n"
     if re.search(r"^ *--- FAIL: ", output, re.MULTILINE):
         return _go(output)
+    alone = set(clients) == {pid}  # Otherwise a Java stack trace may be a worker's.
     for report in (*_REPORTS, rf'^Exception in thread "main" {_JAVA}') if alone else _REPORTS:
         if match := re.search(report, output, re.MULTILINE):
             text = dedent(re.sub(r"(?m)^E ", "", match[1])).strip()
@@ -89,7 +97,10 @@ def read(folder: str, pid: int, output: str, *, alone: bool) -> tuple[Ending, st
             else:
                 outcome = Ending.UNCLASSIFIED if _DIED.search(text) else Ending.ERROR
             return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
-    if (path := Path(folder, f"{pid}.uncaught")).exists() and (text := path.read_text("utf-8")):
+    # A command that sends no request and starts a single script is that script's launcher.
+    own = [*Path(folder).glob(f"{pid}.uncaught")]
+    scripts = own if own or pid in clients else [*Path(folder).glob("*.uncaught")]
+    if len(scripts) == 1 and (text := scripts[0].read_text("utf-8")):
         ending, _, text = text.partition("\n")
         return Ending[ending], head(text)
     return None

@@ -14,6 +14,7 @@ from quorate.explore.subject import Ending
 
 WRONG, ERROR, UNKNOWN = Ending.ASSERTION_FAILED, Ending.ERROR, Ending.UNCLASSIFIED
 PYTHON, NODE = (sys.executable, "-c"), ("node", "-e")
+LAUNCHER = ("sh", "-c", '"$@"; exit $?', "sh")
 WORKER = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'assert 0'])\n"
 NODE_WORKER = "child_process.spawnSync('node', ['-e', 'assert(0)'], {stdio: 'inherit'});"
 UNITTEST = "import unittest\nclass T(unittest.TestCase):\n def test(self):\n  {}\nunittest.main()"
@@ -23,7 +24,10 @@ CASES = {
     "exit": (*PYTHON, WORKER + "sys.exit(1)", UNKNOWN),
     "exit with a text": (*PYTHON, WORKER + "sys.exit('timed out')", UNKNOWN),
     "fork": (*PYTHON, "import os\nassert os.fork()\nos.wait()\nexit(1)", UNKNOWN),
-    "shell": ("sh", "-c", f"'{sys.executable}' -c 'assert 0'; exit 1", UNKNOWN),
+    "launcher": (*LAUNCHER, *PYTHON, WORKER + "assert 0", WRONG),
+    "launcher, exit": (*LAUNCHER, *PYTHON, WORKER + "sys.exit(1)", UNKNOWN),
+    "two scripts": ("sh", "-c", f"'{sys.executable}' -c 'assert 0'; '{sys.executable}' -c 'exit(1)'", UNKNOWN),
+    "npm": ("npm", "exec", "--offline", "-c", "node -e 'assert(0)'", WRONG),
     "except": (*PYTHON, "try: 1 / 0\nexcept Exception: assert False", UNKNOWN),
     "finally": (*PYTHON, "try: 1 / 0\nfinally: assert False", UNKNOWN),
     "library": (*PYTHON, "exec('assert 0', {'__name__': 'kafka.conn'})", ERROR),
@@ -37,15 +41,26 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("name", CASES)
+# `make test` needs no Node.js.
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=[pytest.mark.compat] if name.startswith(("node", "npm")) else []) for name in CASES],
+)
 def test_a_script(name: str, tmp_path: Path) -> None:
     *words, expected = CASES[name]
     if not shutil.which(str(words[0])):
         pytest.skip(f"{words[0]} is not installed")
     with closing(KeptProcess(list(map(str, words)), failures.environment(os.environ, str(tmp_path)))) as process:
         assert process.run(280) == 1
-        verdict = failures.read(str(tmp_path), process.pid, process.output(), alone=False)
+        verdict = failures.read(str(tmp_path), process.pid, process.output(), clients=())
     assert (verdict[0] if verdict else UNKNOWN) is expected, verdict
+
+
+def test_a_command_that_is_a_client_is_no_launcher(tmp_path: Path) -> None:
+    words = [*LAUNCHER, *PYTHON, "assert 0"]
+    with closing(KeptProcess(words, failures.environment(os.environ, str(tmp_path)))) as process:
+        assert process.run(280) == 1
+        assert failures.read(str(tmp_path), process.pid, process.output(), clients={process.pid}) is None
 
 
 def test_the_users_sitecustomize_still_runs(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ OUTPUTS = sorted((Path(__file__).parent / "outputs").iterdir())
 
 
 def classify(output: str, alone: bool = True) -> tuple[Ending, str]:
-    return failures.read("/nonexistent", 0, output, alone=alone) or (Ending.UNCLASSIFIED, "")
+    return failures.read("/nonexistent", 0, output, clients={0} if alone else {0, 1}) or (Ending.UNCLASSIFIED, "")
 
 
 @pytest.mark.parametrize("path", OUTPUTS, ids=[path.stem for path in OUTPUTS])

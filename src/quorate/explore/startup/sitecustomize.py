@@ -51,14 +51,22 @@ def _install() -> None:
     with suppress(ImportError):
         __import__(__name__)
     sys.modules.setdefault(__name__, this)
-    folder, previous = os.environ.get("QUORATE_EXPLORE_REPORTS"), sys.excepthook
+    if os.environ.get("QUORATE_EXPLORE_SCRIPT"):
+        return  # A script has started this process, so it is a worker.
+    folder, previous, pid = os.environ.get("QUORATE_EXPLORE_REPORTS"), sys.excepthook, os.getpid()
 
-    def report(kind: type[BaseException], error: BaseException, trace: object) -> None:
-        with suppress(OSError), open(f"{folder}/{os.getpid()}.uncaught", "wb") as file:
-            file.write("\n".join(classify(error)).encode(errors="replace"))
+    def report(text: str) -> None:
+        with suppress(OSError), open(f"{folder}/{pid}.uncaught", "wb") as file:
+            file.write(text.encode(errors="replace"))
+
+    def hook(kind: type[BaseException], error: BaseException, trace: object) -> None:
+        if os.getpid() == pid:
+            report("\n".join(classify(error)))
         previous(kind, error, error.__traceback__)
 
-    sys.excepthook = report
+    os.environ["QUORATE_EXPLORE_SCRIPT"] = str(pid)
+    report("")
+    sys.excepthook = hook
 
 
 if __name__ == "sitecustomize":
