@@ -72,7 +72,7 @@ def environment(base: Mapping[str, str], folder: str) -> dict[str, str]:
     return {
         **base,
         **pytest_verdict.environment(str(hook.parent)),
-        "QUORATE_EXPLORE_SCRIPT": "",
+        "QUORATE_EXPLORE_SCRIPT": "keeper",
         "PYTHONPATH": os.pathsep.join(filter(None, paths)),
         "NODE_OPTIONS": f'{base.get("NODE_OPTIONS", "")} --require "{hook}"'.lstrip(),
     }

@@ -26,6 +26,7 @@ def _become(words: list[str]) -> None:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
             signal.signal(number, signal.SIG_DFL)
+        os.environ.pop("QUORATE_EXPLORE_SCRIPT", None)  # It has kept this program from counting as the test's script.
         try:
             os.execvp(words[0], words)
         except OSError as error:
