@@ -17,6 +17,7 @@ REQUIREMENTS: Final = {
     "mariadb": ("PyMySQL>=1.2", "aiomysql>=0.2"),
     "mysql": ("PyMySQL>=1.2", "aiomysql>=0.2", "cryptography>=42"),
     "oauth": ("PyJWT[crypto]>=2.11",),
+    "outbox": ("confluent-kafka>=2.3",),
     "postgres": ("psycopg[binary]>=3.2",),
     "sqlalchemy": ("SQLAlchemy>=2.1", "greenlet>=3"),
     "tls": ("cryptography>=42",),

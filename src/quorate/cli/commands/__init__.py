@@ -110,6 +110,14 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "txn resolve TRANSACTION --config txn.toml --abort --reason 'its host is gone'",
             "txn doctor --config txn.toml",
         ),
+        "outbox": (
+            "publish the events of a transactional outbox to Kafka, and show its backlog",
+            "outbox ddl postgresql",
+            "outbox relay --database postgresql://localhost/shop --bootstrap-server localhost:9092",
+            "outbox status --database postgresql://localhost/shop",
+            "outbox retry --all",
+            "outbox discard ID",
+        ),
         "backup": (
             "back up a running ZooKeeper ensemble or key-value store",
             "backup zookeeper zoo.cfg monday",

@@ -1,0 +1,116 @@
+"""``quorate outbox``: runs a relay, and shows and repairs an outbox's backlog.
+
+The exit status of ``status`` is 1 if Kafka has refused an event.
+"""
+
+import argparse
+import os
+import sys
+
+from quorate.cli import duration, logs, output
+from quorate.common import properties
+from quorate.common.address import is_host_port, split_host_port
+from quorate.errors import UsageError
+from quorate.outbox import Backlog, Relay, Status, ddl
+from quorate.outbox.dialects import DIALECTS
+from quorate.outbox.relay import TOPIC_PREFIX
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    where = argparse.ArgumentParser(add_help=False)
+    where.add_argument(
+        "--database",
+        metavar="URL",
+        default=os.environ.get("DATABASE_URL"),
+        help="postgresql://…, mysql://… or mariadb://… (default: $DATABASE_URL)",
+    )
+    common = argparse.ArgumentParser(add_help=False, parents=[where])
+    output.add_argument(common)
+    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    tables = actions.add_parser("ddl", help="print the SQL that creates the tables of the outbox and the inbox")
+    tables.add_argument("dialect", metavar="DATABASE", choices=DIALECTS, help=", ".join(DIALECTS))
+    relay = actions.add_parser("relay", parents=[where], help="publish the events to Kafka, until it is stopped")
+    relay.add_argument(
+        "--bootstrap-server",
+        metavar="HOST:PORT,…",
+        help="Kafka's address (default: that in --producer-config, or else $KAFKA_BOOTSTRAP_SERVERS)",
+    )
+    relay.add_argument(
+        "--producer-config", metavar="FILE", help="a properties file with librdkafka's settings, such as TLS and SASL"
+    )
+    relay.add_argument(
+        "--topic-prefix",
+        metavar="TEXT",
+        default=TOPIC_PREFIX,
+        help="the start of each topic's name, before the aggregate type (default: %(default)s)",
+    )
+    relay.add_argument(
+        "--poll-interval",
+        metavar="DURATION",
+        default="0.5s",
+        help="the longest time between two queries of an empty outbox (default: %(default)s)",
+    )
+    relay.add_argument("--http", metavar="HOST:PORT", help="the address for /metrics and /health (default: none)")
+    logs.add_argument(relay)
+    actions.add_parser("status", parents=[common], help="show the backlog, its age, and the events that Kafka refused")
+    for name, purpose in ("retry", "send refused events again"), ("discard", "delete refused events"):
+        action = actions.add_parser(name, parents=[common], help=f"{purpose}, and so unblock their keys")
+        action.add_argument("ids", metavar="ID", nargs="*", help="an event's id, as `status` shows it")
+        action.add_argument("--all", action="store_true", help="select all refused events")
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the action, and return its exit status. Raises UsageError or DatabaseError."""
+    if arguments.action == "ddl":
+        sys.stdout.write("\n".join(f"{statement};\n" for statement in ddl(arguments.dialect)))
+        return 0
+    if not arguments.database:
+        raise UsageError("no database: give its URL with --database or in $DATABASE_URL")
+    backlog = Backlog(arguments.database)
+    if arguments.action == "relay":
+        return _relay(arguments, backlog)
+    if arguments.action == "status":
+        status = backlog.status()
+        _print_status(status, arguments.json)
+        return int(status.refused > 0)
+    if arguments.all == bool(arguments.ids):
+        raise UsageError(f"{arguments.action} needs either the ids of events or --all")
+    change, done = (backlog.retry, "retried") if arguments.action == "retry" else (backlog.discard, "discarded")
+    count = change(arguments.ids or None)
+    output.print_result(arguments, f"{done} {count} event{'' if count == 1 else 's'}", {done: count})
+    return 0
+
+
+def _relay(arguments: argparse.Namespace, backlog: Backlog) -> int:
+    if arguments.http is not None and not is_host_port(arguments.http):
+        raise UsageError(f"--http {arguments.http!r} is not an address, expected HOST:PORT")
+    settings = {"bootstrap.servers": os.environ.get("KAFKA_BOOTSTRAP_SERVERS", "")}
+    if file := arguments.producer_config:
+        settings |= {one.key: one.value for one in properties.parse(properties.read(file), file)}
+    settings["bootstrap.servers"] = arguments.bootstrap_server or settings["bootstrap.servers"]
+    if not settings["bootstrap.servers"]:
+        raise UsageError("no Kafka: give its address with --bootstrap-server or in $KAFKA_BOOTSTRAP_SERVERS")
+    interval = duration.seconds("--poll-interval", arguments.poll_interval)
+    relay = Relay(arguments.database, settings, topic_prefix=arguments.topic_prefix, poll_interval=interval)
+    logs.configure(arguments.log_level, None)
+    from quorate.node import outbox
+
+    return outbox.run(relay, backlog, None if arguments.http is None else split_host_port(arguments.http))
+
+
+def _print_status(status: Status, as_json: bool) -> None:
+    if as_json:
+        output.print_json({**status._asdict(), "refused_events": [one._asdict() for one in status.refused_events]})
+        return
+    age = f", the oldest for {status.age:.1f} s" if status.pending else ""
+    output.print_text(
+        f"pending  {status.pending}{age}\nrefused  {status.refused}\nblocked  {status.blocked}\n"
+        f"relay    {status.relay or 'none is publishing'}\n"
+    )
+    if status.refused_events:
+        output.print_text("\n")
+        output.print_table(
+            ("id", "aggregate type", "aggregate id", "type", "bytes", "age", "error"),
+            [(*event[:5], f"{event.age:.0f} s", event.error) for event in status.refused_events],
+        )
+        output.print_text("\nRemove the cause and run `quorate outbox retry ID`, or run `quorate outbox discard ID`.\n")

@@ -1,0 +1,40 @@
+"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB, and any Kafka. See docs/outbox.md.
+
+Example::
+
+    from quorate import outbox
+
+    with connection.transaction():
+        connection.execute("insert into orders values (17, 'apples')")
+        outbox.add(connection, "order", 17, "created", {"item": "apples"})
+
+``events`` and ``inbox``
+    Write into the caller's transaction, through ``connections``.
+``relay``
+    Moves the events from ``table`` to ``publisher``.
+``backlog``
+    The operator's view of the table.
+``dialects``
+    The tables, and the SQL that differs between the databases.
+"""
+
+from quorate.outbox.backlog import Backlog, RefusedEvent, Status
+from quorate.outbox.connections import NoTransactionError
+from quorate.outbox.dialects import ddl
+from quorate.outbox.events import add, add_async
+from quorate.outbox.inbox import Inbox
+from quorate.outbox.relay import Relay
+from quorate.outbox.table import DatabaseError
+
+__all__ = [
+    "Backlog",
+    "DatabaseError",
+    "Inbox",
+    "NoTransactionError",
+    "RefusedEvent",
+    "Relay",
+    "Status",
+    "add",
+    "add_async",
+    "ddl",
+]

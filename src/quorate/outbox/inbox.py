@@ -1,0 +1,98 @@
+"""Lets a consumer apply each event once, by recording its id in the transaction of its effects."""
+
+import time
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from quorate.outbox import connections
+from quorate.outbox.connections import Statement, Steps
+from quorate.outbox.dialects import POSTGRESQL, Dialect, checked_name, placeholders
+
+_PURGE_ROWS: Final = 200
+_PURGES_PER_RETENTION: Final = 10_000
+"""With the default retention, old ids are removed about every two minutes."""
+
+
+class Inbox:
+    """The ids of the events that one consumer has applied. It holds no connection, and threads may share it.
+
+    Args:
+        consumer: The name under which the ids are stored, of 1 to 255 characters. All instances of a consumer must use
+            the same name, such as their ``group.id``, and each other consumer in the database another one.
+        retention: How long an id is kept. An event that arrives again after this time is applied again.
+
+    Raises:
+        ValueError: The name is empty or too long, or the retention is not positive.
+    """
+
+    def __init__(self, consumer: str, *, retention: timedelta = timedelta(days=14)) -> None:
+        if retention <= timedelta(0):
+            raise ValueError(f"retention is {retention}, expected a positive time")
+        self._consumer = checked_name("consumer", consumer)
+        self._retention = retention.total_seconds()
+        self._next_purge = time.monotonic()
+
+    def record(self, connection: Any, message: Any) -> bool:
+        """Record a message's id in the connection's transaction, and return whether it is new.
+
+        Apply the message in the same transaction if the result is True, and commit its offset only after that
+        transaction. If another transaction is recording the same id, this call waits for its outcome. Now and then,
+        the call also deletes up to 200 ids that are older than the retention.
+
+        Args:
+            connection: A connection or session, as for ``add``.
+            message: A message of confluent-kafka, kafka-python or aiokafka. Its id is the UUID in its header ``id``,
+                or else its topic, partition, offset and timestamp. A ``str`` or ``UUID`` is itself the id.
+
+        Raises:
+            NoTransactionError: The connection is in autocommit mode, and no transaction is open.
+            TypeError: The connection or the message is of another kind.
+            ValueError: The message is an error of confluent-kafka, or an id of the wrong length.
+        """
+        return connections.run(connection, partial(self._record, _id_of(message)))
+
+    async def record_async(self, connection: Any, message: Any) -> bool:
+        """Record a message's id on a connection or session for asyncio. See ``Inbox.record``."""
+        return await connections.run_async(connection, partial(self._record, _id_of(message)))
+
+    def _record(self, message_id: str, dialect: Dialect) -> Steps[bool]:
+        sql = dialect.insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
+        inserted = yield Statement(sql, (self._consumer, message_id), returns_rows=dialect is POSTGRESQL)
+        if inserted.rows and time.monotonic() >= self._next_purge:
+            yield from self._purge(dialect)
+        return bool(inserted.rows)
+
+    def _purge(self, dialect: Dialect) -> Steps[None]:
+        """Delete old ids without waiting for a lock, and without MySQL's locks on ranges, which could deadlock."""
+        old = f"select id from quorate_inbox where consumer = %s and received_at < {dialect.after(-self._retention)}"
+        ids, count = yield Statement(f"{old} order by received_at limit {_PURGE_ROWS}", (self._consumer,), True)
+        if count < _PURGE_ROWS:
+            self._next_purge = time.monotonic() + self._retention / _PURGES_PER_RETENTION
+        if ids:
+            by_key = old if dialect is POSTGRESQL else old.replace(" where", " force index (primary) where")
+            sql = f"{by_key} and id in {placeholders(ids)} for update skip locked"
+            ids, _ = yield Statement(sql, (self._consumer, *ids), True)
+        if ids:
+            sql = f"{dialect.delete.format('quorate_inbox')} where consumer = %s and id in {placeholders(ids)}"
+            yield Statement(sql, (self._consumer, *ids))
+
+
+def _id_of(message: Any) -> str:
+    if isinstance(message, str | UUID):
+        return checked_name("the id", str(message))
+    fields = ("headers", "topic", "partition", "offset", "timestamp")
+    if not all(hasattr(message, field) for field in fields):
+        raise TypeError(f"the message is of type {type(message).__name__}, expected a consumer's message, str or UUID")
+    headers, topic, partition, offset, timestamp = (getattr(message, field) for field in fields)
+    if callable(headers):
+        if message.error():
+            raise ValueError(f"the message is the error {message.error().name()}, expected a record")
+        headers, topic, partition, offset, timestamp = headers(), topic(), partition(), offset(), timestamp()[1]
+    # Another producer's header of this name need not identify the event, unless it is a UUID.
+    with suppress(ValueError):
+        return str(UUID((dict(headers or ()).get("id") or b"").decode()))
+    # A topic that is created again reuses its offsets, but not its timestamps.
+    return f"{topic}/{partition}/{offset}/{timestamp}"

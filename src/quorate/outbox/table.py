@@ -1,0 +1,237 @@
+"""The connection on which a relay or an operator reads and changes the outbox.
+
+Each statement commits by itself, so a frozen process holds no row lock.
+"""
+
+import re
+import selectors
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from quorate.common.extras import importing
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.errors import QuorateError, UsageError
+from quorate.outbox.dialects import CHANNEL, LOCK_CLASS, MYSQL, POSTGRESQL, Dialect, placeholders
+
+BATCH_EVENTS: Final = 500
+_BATCH_BYTES: Final = 8 << 20
+_SMALL_PAYLOAD: Final = _BATCH_BYTES // BATCH_EVENTS
+_TIMEOUT: Final = 30 * SECOND
+_LIBPQ_DEFAULTS: Final = {
+    "connect_timeout": 10,
+    "fallback_application_name": "quorate outbox",
+    "keepalives_idle": _TIMEOUT // SECOND,
+    "keepalives_interval": 5,
+    "target_session_attrs": "read-write",
+    "tcp_user_timeout": _TIMEOUT // MILLISECOND,
+}
+_MYSQL_OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket")
+_SLEEP_LOCK: Final = f"{LOCK_CLASS}, 'quorate_outbox'::regclass::oid::integer"
+BLOCKED: Final = (
+    "exists (select 1 from quorate_outbox r "
+    "where r.refused = true and r.aggregatetype = e.aggregatetype and r.aggregateid = e.aggregateid)"
+)
+"""The condition that Kafka has refused an event with the key of the event ``e``."""
+
+
+class DatabaseError(QuorateError):
+    """The outbox's database cannot be reached, or has rejected a statement."""
+
+
+class Event(NamedTuple):
+    """A row of the outbox."""
+
+    sequence_number: int
+    id: str
+    aggregate_type: str
+    aggregate_id: str
+    type: str
+    payload: str | None
+
+
+class Database(NamedTuple):
+    """A parsed URL."""
+
+    dialect: Dialect
+    connect: Callable[[], Any]
+    error: type[Exception]
+
+
+def parse_url(url: str) -> Database:
+    """Parse a URL, or a connection string of libpq. Raises UsageError, whose message has no password."""
+    url = re.sub(r"\A(\w+)\+\w+://", r"\1://", url)
+    if url.startswith(("mysql://", "mariadb://")):
+        return _mysql(url)
+    if not re.match(r"postgres(ql)?://|\s*\w+\s*=", url):
+        raise UsageError("the database's URL is invalid, expected postgresql://…, mysql://… or mariadb://…")
+    with importing("postgres", "the outbox's relay"):
+        import psycopg
+    try:
+        settings = {**_LIBPQ_DEFAULTS, **psycopg.conninfo.conninfo_to_dict(url)}
+    except psycopg.Error:
+        raise UsageError("the database's URL is invalid, expected postgresql://user:password@host/database") from None
+    conninfo = psycopg.conninfo.make_conninfo("", **settings)  # type: ignore[arg-type]
+    # A prepared statement would keep a plan for an almost empty table, and fails behind some poolers.
+    return Database(
+        POSTGRESQL, partial(psycopg.connect, conninfo, autocommit=True, prepare_threshold=None), psycopg.Error
+    )
+
+
+def _mysql(url: str) -> Database:
+    with importing("mysql", "the outbox's relay"):
+        import pymysql
+    try:
+        parts = urlsplit(url)
+        port = parts.port or 3306
+    except ValueError:
+        raise UsageError("the database's URL is invalid, expected mysql://user:password@host/database") from None
+    options: dict[str, Any] = dict(parse_qsl(parts.query))
+    if unknown := sorted(set(options) - set(_MYSQL_OPTIONS)):
+        raise UsageError(f"the database's URL has the option {unknown[0]}, expected {', '.join(_MYSQL_OPTIONS)}")
+    if "ssl_ca" in options:
+        options |= {"ssl_verify_cert": True, "ssl_verify_identity": True}
+    connect = partial(
+        pymysql.connect,
+        host=parts.hostname,
+        port=port,
+        user=unquote(parts.username or "") or None,
+        password=unquote(parts.password or ""),
+        database=unquote(parts.path[1:]) or None,
+        autocommit=True,
+        read_timeout=_TIMEOUT // SECOND,
+        write_timeout=_TIMEOUT // SECOND,
+        # At a higher level, the relay's statements would lock the gaps into which the application inserts.
+        init_command="set session transaction isolation level read committed",
+        **{**options, "charset": "utf8mb4"},
+    )
+    return Database(MYSQL, connect, pymysql.Error)
+
+
+class Table:
+    """An open connection, for one thread. The constructor and all methods except ``close`` raise DatabaseError."""
+
+    def __init__(self, database: Database) -> None:
+        self.dialect, self._error = database.dialect, database.error
+        self._listening = self._notified = self._asleep = False
+        with self._translating():
+            self._connection = database.connect()
+
+    def close(self) -> None:
+        self._connection.close()
+
+    @contextmanager
+    def _translating(self) -> Iterator[None]:
+        try:
+            yield
+        except (self._error, OSError) as error:
+            reason = str(error).partition("\n")[0]
+            is_missing = getattr(error, "sqlstate", None) in ("42P01", "42S02")
+            hint = "; create the tables with `quorate outbox ddl`" if is_missing else ""
+            raise DatabaseError(f"the outbox's database: {reason}{hint}") from error
+
+    def query(self, sql: str, *parameters: object) -> list[Any]:
+        """Return a statement's rows."""
+        with self._translating(), self._connection.cursor() as cursor:
+            cursor.execute(sql, parameters or None)
+            return list(cursor.fetchall())
+
+    def execute(self, sql: str, *parameters: object) -> int:
+        """Return the number of rows that a statement has changed."""
+        with self._translating(), self._connection.cursor() as cursor:
+            cursor.execute(sql, parameters or None)
+            return int(cursor.rowcount)
+
+    # ---- Events
+
+    def oldest(self) -> list[Event]:
+        """Return the committed events with the lowest sequence numbers, except those of a key with a refused event.
+
+        There is no position to resume from, because a transaction can commit a lower number at any time.
+        """
+        rows = self.query(
+            "select sequence_number, id, aggregatetype, aggregateid, type, octet_length(payload), "
+            f"case when octet_length(payload) <= {_SMALL_PAYLOAD} then payload end "
+            f"from quorate_outbox e where not {BLOCKED} order by sequence_number limit {BATCH_EVENTS}"
+        )
+        events, total = [], 0
+        for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
+            if size and payload is None:
+                sql = "select payload from quorate_outbox where sequence_number = %s and id = %s"
+                if not (found := self.query(sql, number, str(event_id))):
+                    continue  # Another relay has published it.
+                payload = found[0][0]
+            events.append(Event(number, str(event_id), aggregate_type, aggregate_id, event_type, payload))
+            if (total := total + (size or 0)) >= _BATCH_BYTES:
+                break
+        return events
+
+    def delete(self, events: Sequence[Event]) -> None:
+        """Delete published events. The ids must match too, because a restored database reuses sequence numbers."""
+        if not events:
+            return
+        numbers, ids = [event.sequence_number for event in events], [event.id for event in events]
+        delete = self.dialect.delete.format("quorate_outbox")
+        if self.dialect is POSTGRESQL:
+            # psycopg takes longer to adapt a thousand values than the server takes to delete the rows.
+            arrays = ["{" + ",".join(map(str, values)) + "}" for values in (numbers, ids)]
+            self.execute(f"{delete} where sequence_number = any(%s) and id = any(%s)", *arrays)
+        else:
+            marks = placeholders(events)
+            self.execute(f"{delete} where sequence_number in {marks} and id in {marks}", *numbers, *ids)
+
+    def refuse(self, event: Event, error: str) -> None:
+        sql = "update quorate_outbox set refused = true, error = %s where sequence_number = %s and id = %s"
+        self.execute(sql, error, event.sequence_number, event.id)
+
+    # ---- The lease
+
+    def renew_lease(self, holder: str, seconds: float) -> bool:
+        """Set the end of the lease, unless another relay has taken it since ``holder`` did."""
+        sql = f"update quorate_outbox_lease set expires_at = {self.dialect.after(seconds)} where id = 1 and holder = %s"
+        return bool(self.execute(sql, holder))
+
+    def take_lease(self, holder: str, seconds: float) -> bool:
+        """Take the lease if it has expired, or has never been held."""
+        end, now = self.dialect.after(seconds), self.dialect.now
+        update = f"update quorate_outbox_lease set holder = %s, expires_at = {end} where id = 1 and expires_at <= {now}"
+        insert = self.dialect.insert_new.format(f"quorate_outbox_lease values (1, %s, {end})")
+        return bool(self.execute(update, holder) or self.execute(insert, holder))
+
+    # ---- Notifications, which only PostgreSQL has. The trigger in ``dialects`` is the other half.
+
+    @property
+    def asleep(self) -> bool:
+        """True if each transaction that adds an event sends a notification."""
+        return self._asleep
+
+    def fall_asleep(self) -> bool:
+        """Request notifications. That fails while a transaction is open that has added an event without one."""
+        if self.dialect is POSTGRESQL:
+            if not self._listening:
+                self._connection.add_notify_handler(self._notify)
+                self.execute(f"listen {CHANNEL}")
+                self._listening = True
+            self._asleep = self.query(f"select pg_try_advisory_lock({_SLEEP_LOCK})")[0][0]
+        return self._asleep
+
+    def stay_awake(self) -> None:
+        """Spare the application the notifications."""
+        if self._asleep:
+            self.query(f"select pg_advisory_unlock({_SLEEP_LOCK})")
+            self._asleep = False
+
+    def _notify(self, _: object) -> None:
+        self._notified = True
+
+    def wait(self, seconds: float, stop: int) -> None:
+        """Wait until a notification arrives, the descriptor ``stop`` is readable, or the time has passed."""
+        notified, self._notified = self._notified, False
+        if not notified:
+            with self._translating(), selectors.PollSelector() as selector:
+                selector.register(stop, selectors.EVENT_READ)
+                if self._listening:
+                    selector.register(self._connection.fileno(), selectors.EVENT_READ)
+                selector.select(seconds)
