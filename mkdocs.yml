@@ -71,7 +71,9 @@ nav:
       - ZooKeeper client: zookeeper-client.md
       - Confirmed Redis writes: sentinel-writes.md
       - Locks and fencing tokens: locks.md
+      - Choosing a mechanism: choosing.md
       - Optimistic locking: optimistic.md
+      - Outbox and inbox: outbox.md
       - Transactions:
           - Overview: transactions.md
           - transactions/database-log.md
@@ -101,6 +103,7 @@ nav:
       - api/zookeeper.md
       - api/sentinel.md
       - api/optimistic.md
+      - api/outbox.md
       - api/transactions.md
   - Verification:
       - Overview: verification.md
