@@ -1,4 +1,4 @@
-"""Runs examples/orders as docs/transactions/fastapi.md describes: uvicorn, the consumer, and HTTP requests."""
+"""Runs examples/two_phase_orders as docs/transactions/fastapi.md describes, with uvicorn and the consumer."""
 
 import json
 import shutil
@@ -21,7 +21,7 @@ from quorate.cli.main import main
 
 @pytest.mark.parametrize("broker", [OURS, pytest.param(APACHE, marks=pytest.mark.soak)], indirect=True)
 def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
-    folder = shutil.copytree(ROOT / "examples" / "orders", tmp_path / "orders")
+    folder = shutil.copytree(ROOT / "examples" / "two_phase_orders", tmp_path / "orders")
     file = folder / "transactions.toml"
     conninfo = f"{shop.postgres.conninfo} dbname={shop.name}"
     settings = file.read_text().replace("host=localhost dbname=shop", conninfo)
