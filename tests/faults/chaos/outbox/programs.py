@@ -1,0 +1,173 @@
+"""The programs of the bank test. Usage: programs.py teller|relay|consumer TASK, with the fields of ``Task`` as JSON.
+
+A teller makes transfers and has a relay of its own. ``relay`` is ``quorate outbox relay``. A consumer copies the
+transfers into the table ``statements``, with an insert that is not idempotent.
+"""
+
+import json
+import logging
+import os
+import random
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+from unittest.mock import patch
+from uuid import uuid4
+
+import psycopg
+import pymysql
+from confluent_kafka import Consumer, KafkaException
+from tests.faults.chaos.outbox.bugs import BUGS
+
+from quorate import outbox
+from quorate.cli.main import main as quorate
+from quorate.common.time_units import SECOND
+from quorate.outbox.publisher import Publisher, Receipt
+from quorate.outbox.table import Event
+
+ACCOUNTS = 20
+"""The tellers use the accounts from 1 on. The test itself uses account 0."""
+TOPIC = "outbox.event.account"
+GROUP = "statements"
+BEFORE_SENDING, BEFORE_DELETING = TRAPS = ("before-sending", "before-deleting")
+"""File names. The first relay that gets to that point with a batch renames the file to its PID, and freezes."""
+
+
+class Task(NamedTuple):
+    url: str
+    parameters: dict[str, Any]
+    """The arguments of the driver's ``connect``."""
+    kafka: str
+    folder: str
+    lease: float
+    """The seconds of a relay's lease, and of a consumer's session."""
+    bug: str
+
+    def connect(self) -> Any:
+        driver: Any = psycopg if self.url.startswith("postgresql") else pymysql
+        return driver.connect(**self.parameters)
+
+
+def sql(connection: Any, statement: str, *values: object) -> list[Any]:
+    with connection.cursor() as cursor:
+        cursor.execute(statement, values or None)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
+def book(connection: Any, account: int, amount: int) -> None:
+    """Change a balance, and record that in the ledger and in the outbox. The update's lock decides the order."""
+    entry = (account, uuid4().hex, amount)
+    sql(connection, "update accounts set balance = balance + %s where id = %s", amount, account)
+    sql(connection, "insert into ledger (account, entry, amount) values (%s, %s, %s)", *entry)
+    outbox.add(connection, "account", account, "booked", entry)
+
+
+def transfer(chance: random.Random, connection: Any) -> None:
+    source, target = chance.sample(range(1, ACCOUNTS + 1), 2)
+    # A frozen teller keeps its locks, and must not stop the others.
+    if len(sql(connection, "select id from accounts where id in (%s, %s) for update skip locked", source, target)) == 2:
+        amount = chance.randrange(1, 100)
+        for account, change in (source, -amount), (source, -1), (target, amount + 1):
+            book(connection, account, change)
+        if chance.random() < 0.2:
+            time.sleep(chance.uniform(0, 0.3))  # Higher sequence numbers commit first.
+    (connection.rollback if chance.random() < 0.2 else connection.commit)()
+    time.sleep(chance.uniform(0, 0.15))
+
+
+def with_database(task: Task, step: Callable[[Any], None]) -> None:
+    """Repeat ``step`` forever, with a new connection after each of the database's errors."""
+    while True:
+        try:
+            with closing(task.connect()) as connection:
+                while True:
+                    step(connection)
+        except (psycopg.OperationalError, pymysql.OperationalError, pymysql.InterfaceError) as error:
+            logging.warning("%s", error)
+            time.sleep(0.2)
+
+
+def teller(task: Task) -> None:
+    with outbox.Relay(task.url, task.kafka, poll_interval=0.2):
+        threading.Thread(target=with_database, args=(task, partial(transfer, random.Random())), daemon=True).start()
+        with_database(task, partial(transfer, random.Random()))
+
+
+def relay(task: Task) -> None:
+    quorate(["outbox", "relay", f"--database={task.url}", f"--bootstrap-server={task.kafka}", "--poll-interval=0.2s"])
+
+
+def consumer(task: Task) -> None:
+    inbox = outbox.Inbox(GROUP)
+    kafka = Consumer(
+        {
+            "bootstrap.servers": task.kafka,
+            "group.id": GROUP,
+            "auto.offset.reset": "earliest",
+            "enable.auto.offset.store": False,
+            "auto.commit.interval.ms": 500,
+            "heartbeat.interval.ms": 300,
+            "session.timeout.ms": int(task.lease * 1000),
+            "reconnect.backoff.max.ms": 500,
+        }
+    )
+    kafka.subscribe([TOPIC])
+    message: Any = None
+
+    def apply(connection: Any) -> None:
+        nonlocal message
+        while message is None or message.error():
+            message = kafka.poll()
+        if inbox.record(connection, message):
+            entry = json.loads(message.value())
+            sql(connection, "insert into statements (account, entry, amount) values (%s, %s, %s)", *entry)
+        connection.commit()
+        with suppress(KafkaException):  # The partition may belong to the other consumer by now.
+            kafka.store_offsets(message)
+        message = None
+
+    with_database(task, apply)
+
+
+def set_traps(folder: Path) -> None:
+    """Let the test freeze a relay at the two worst moments, which a signal from outside would rarely hit."""
+    real = Publisher.publish
+
+    def freeze(trap: str) -> None:
+        with suppress(FileNotFoundError):
+            (folder / trap).rename(folder / str(os.getpid()))
+            signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
+
+    def publish(self: Publisher, events: Sequence[Event]) -> Receipt:
+        freeze(BEFORE_SENDING)
+        receipt = real(self, events)
+        if receipt.published:
+            freeze(BEFORE_DELETING)
+        return receipt
+
+    patch.object(Publisher, "publish", publish).start()
+
+
+def crash(failure: threading.ExceptHookArgs) -> None:
+    logging.error("a thread has failed", exc_info=failure.exc_value)
+    os._exit(1)
+
+
+def main(role: str, task: Task) -> None:
+    logging.basicConfig(format="%(asctime)s %(name)s %(message)s")
+    threading.excepthook = crash
+    patch("quorate.outbox.relay._LEASE", int(task.lease * SECOND)).start()
+    set_traps(Path(task.folder))
+    if task.bug:
+        BUGS[task.bug]()
+    {"teller": teller, "relay": relay, "consumer": consumer}[role](task)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Task(*json.loads(sys.argv[2])))

@@ -1,0 +1,276 @@
+"""Tellers make transfers through the outbox, and consumers copy them with the inbox, while everything fails.
+
+The tellers, the relays in them and beside them, the consumers, the database and three brokers are killed and frozen.
+Afterwards each account's statement must equal its entries in the ledger, which holds the committed transfers in order.
+QUORATE_CHAOS_SEED selects the random faults, and QUORATE_CHAOS_SECONDS sets their duration (default 60).
+"""
+
+import json
+import os
+import random
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from operator import itemgetter
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from tests.faults.chaos.outbox import programs
+from tests.faults.chaos.outbox.programs import ACCOUNTS, BEFORE_DELETING, BEFORE_SENDING, GROUP, TOPIC, TRAPS, book, sql
+from tests.support import soaking
+from tests.support.clusters import running_cluster
+from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
+from tests.support.processes import ServerProcess, wait_until
+
+from quorate import outbox
+from quorate.common.time_units import SECOND
+from quorate.outbox.relay import _LEASE
+from quorate.testing import Kafka, KafkaService, Member
+
+SHORT_LEASE_S = 1.0
+TIMEOUT_S = 180.0
+PROGRESS = 10
+"""The number of entries that must reach the statements after a fault."""
+Entry = tuple[int, str, int]
+"""An account, a unique id, and an amount."""
+Target = ServerProcess | Postgres | XaServer | Member
+
+
+class Bank:
+    """The running programs and servers."""
+
+    def __init__(self, task: programs.Task, database: Postgres | XaServer, kafka: KafkaService) -> None:
+        self.task, self.database, self.kafka = task, database, kafka
+        self.folder = Path(task.folder)
+        command = [sys.executable, "-m", programs.__name__]
+        self.programs = [
+            ServerProcess([*command, role, json.dumps(task)], self.folder / f"{role}-{number}.log")
+            for number, role in enumerate(["teller", "teller", "relay", "consumer", "consumer"])
+        ]
+        self.tellers, self.consumers = self.programs[:2], self.programs[3:]
+        self._killed: list[Target] = []
+        self.duplicates = 0
+
+    def query(self, *statements: str) -> list[Any]:
+        """Run one transaction, and return the rows of its last statement."""
+        with closing(self.task.connect()) as connection:
+            results = [sql(connection, statement) for statement in statements]
+            connection.commit()
+            return results[-1]
+
+    def wait_for(self, condition: str, *values: object) -> None:
+        """Wait until an SQL condition is true. Fail if a program has ended by itself."""
+
+        def is_true() -> bool:
+            for program in self.programs:
+                assert program.alive or program in self._killed, program.output()[-3000:]
+            connection.rollback()
+            return bool(sql(connection, f"select {condition}", *values)[0][0])
+
+        with closing(self.task.connect()) as connection:
+            wait_until(is_true, TIMEOUT_S, condition)
+
+    def make_progress(self) -> None:
+        """Wait until transfers that begin after this call have reached the statements."""
+        ((last,),) = self.query("select coalesce(max(number), 0) from ledger")
+        self.wait_for(f"count(*) >= {PROGRESS} from ledger join statements using (entry) where ledger.number > {last}")
+
+    # ---- Faults
+
+    @contextmanager
+    def killed(self, target: Target) -> Iterator[None]:
+        children = suspend(target)[1:] if isinstance(target, Postgres) else []
+        target.kill()
+        # PostgreSQL does not start while an old backend has the shared memory.
+        wait_until(lambda: not any(map(is_alive, children)), TIMEOUT_S, "the backends exit")
+        self._killed.append(target)
+        yield
+        target.start()
+        self._killed.remove(target)
+
+    @contextmanager
+    def frozen(self, target: Target) -> Iterator[None]:
+        with ExitStack() as stack:
+            if isinstance(target, Member):
+                target.pause()
+                stack.callback(target.resume)
+            else:
+                for process in suspend(target):
+                    stack.callback(process.resume)
+            yield
+
+    def trap_relay(self, trap: str) -> ServerProcess:
+        """Return the program whose relay has frozen with a batch. ``frozen`` or ``killed`` ends that state."""
+        files = {self.folder / str(program.pid): program for program in self.programs}
+        (self.folder / trap).touch()
+        wait_until(lambda: any(map(Path.exists, files)), TIMEOUT_S, f"a relay gets to {trap}")
+        (file,) = filter(Path.exists, files)
+        file.unlink()
+        process = psutil.Process(files[file].pid)
+        wait_until(lambda: process.status() == psutil.STATUS_STOPPED, TIMEOUT_S, "the relay freezes")
+        return files[file]
+
+    # ---- The check
+
+    def check(self) -> str:
+        """Stop the transfers, compare the statements and the topic with the ledger, and return a summary."""
+        with closing(self.task.connect()) as connection:
+            for account in range(ACCOUNTS + 1):
+                sql(connection, "select id from accounts where id = %s for update", account)
+            self.wait_for("count(*) = 0 from quorate_outbox")
+            self.kafka.wait_for_group(GROUP, TOPIC, timeout=TIMEOUT_S)
+            ledger, statements = (
+                self.query(f"select account, entry, amount from {table} order by number")
+                for table in ("ledger", "statements")
+            )
+            records = [tuple(json.loads(record.value or b"")) for record in self.kafka.records(TOPIC)]
+            balances = dict(self.query("select id, balance from accounts"))
+        compare("the statements", statements, ledger)
+        compare("the first copies in the topic", list(dict.fromkeys(records)), ledger)
+        for account, _, amount in statements:
+            balances[account] -= amount
+        assert not any(balances.values())
+        self.duplicates = len(records) - len(ledger)
+        return f"{len(ledger)} entries, {self.duplicates} duplicates in the topic"
+
+
+def suspend(target: ServerProcess | Postgres | XaServer) -> list[psutil.Process]:
+    """Send SIGSTOP to a process and then to its children, and return them all."""
+    started = target if isinstance(target, ServerProcess) else target.process
+    assert started is not None
+    parent = psutil.Process(started.pid)
+    parent.suspend()
+    wait_until(lambda: parent.status() == psutil.STATUS_STOPPED, TIMEOUT_S, "the process freezes")
+    children = parent.children()
+    for child in children:
+        child.suspend()
+    return [parent, *children]
+
+
+def is_alive(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+def compare(name: str, found: Sequence[Entry], ledger: Sequence[Entry]) -> None:
+    for problem, entries in (
+        ("lost", set(ledger) - set(found)),
+        ("never committed", set(found) - set(ledger)),
+        ("repeated", set(Counter(found) - Counter(ledger))),
+    ):
+        if entries:
+            raise AssertionError(f"{name}: {len(entries)} entries were {problem}, such as {min(entries)}")
+    for one, expected in zip(sorted(found, key=itemgetter(0)), sorted(ledger, key=itemgetter(0)), strict=True):
+        assert one == expected, f"{name}: account {one[0]} is out of order"
+
+
+@contextmanager
+def running_bank(kind: str, folder: Path, lease: float, bug: str = "") -> Iterator[Bank]:
+    if reason := why_no_postgres() if kind == "postgresql" else why_no_mariadb():
+        pytest.skip(reason)
+    with ExitStack() as stack:
+        database = Postgres(folder / kind) if kind == "postgresql" else xa_server(folder / kind)
+        stack.enter_context(database)
+        brokers = Kafka(3, config={"group.min.session.timeout.ms": 1000})
+        kafka = stack.enter_context(running_cluster(kafka=brokers)).kafka
+        kafka.create_topic(TOPIC, 3, 3)
+        if isinstance(database, Postgres):
+            parameters: dict[str, Any] = {"conninfo": database.conninfo}
+        else:
+            parameters = {**database.parameters, "ssl_disabled": True}
+        bank = Bank(programs.Task(database.url, parameters, kafka.hosts, str(folder), lease, bug), database, kafka)
+        columns = "(number serial primary key, account int, entry char(32), amount int)"
+        bank.query(
+            *outbox.ddl(kind),
+            "create table accounts (id int primary key, balance int default 0)",
+            f"insert into accounts (id) values {', '.join(f'({number})' for number in range(ACCOUNTS + 1))}",
+            f"create table ledger {columns}",
+            f"create table statements {columns}",
+            "create index entries on statements (entry)",
+            "create table published (number bigint)",
+        )
+        for program in bank.programs:
+            program.start()
+            stack.callback(program.kill)
+        bank.make_progress()
+        yield bank
+
+
+def one_of_each_fault(bank: Bank) -> None:
+    # One transaction commits, and then one rolls back, after higher sequence numbers have been published.
+    for end in ("commit", "rollback"):
+        with closing(bank.task.connect()) as late:
+            book(late, 0, 5)
+            bank.make_progress()
+            getattr(late, end)()
+
+    # A relay sends its batch after another one has taken the lease, and has published later events.
+    with bank.frozen(bank.trap_relay(BEFORE_SENDING)):
+        bank.make_progress()
+    for trap in TRAPS:
+        with bank.killed(bank.trap_relay(trap)):
+            bank.make_progress()
+
+    # A frozen consumer may hold a lock that the other one needs, so there need not be any progress meanwhile.
+    with bank.frozen(bank.consumers[0]), bank.frozen(bank.tellers[0]), bank.frozen(bank.kafka.leader_of(TOPIC, 0)):
+        time.sleep(2 * bank.task.lease)
+    bank.make_progress()
+    with bank.killed(bank.consumers[1]), bank.killed(bank.tellers[1]), bank.killed(bank.kafka.leader_of(TOPIC, 1)):
+        bank.make_progress()
+    with bank.frozen(bank.database):
+        time.sleep(1.2 * bank.task.lease)
+    with bank.frozen(bank.trap_relay(BEFORE_DELETING)), bank.killed(bank.database):
+        pass
+    bank.make_progress()
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", ["postgresql", pytest.param("mariadb", marks=pytest.mark.soak)])
+def test_each_transfer_takes_effect_once_and_in_order(kind: str, tmp_path: Path, report: list[str]) -> None:
+    with running_bank(kind, tmp_path, SHORT_LEASE_S) as bank:
+        one_of_each_fault(bank)
+        report.append(bank.check())
+        assert bank.duplicates
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("bug", "failure"),
+    [("cursor", "lost"), ("early_delete", "lost"), ("newest_first", "out of order"), ("no_inbox", "repeated")],
+)
+def test_a_planted_bug_is_detected(bug: str, failure: str, tmp_path: Path) -> None:
+    with running_bank("postgresql", tmp_path, SHORT_LEASE_S, bug) as bank:
+        one_of_each_fault(bank)
+        with pytest.raises(AssertionError, match=f"the statements: .* {failure}"):
+            bank.check()
+
+
+@pytest.mark.soak
+@pytest.mark.chaos
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+def test_random_faults(kind: str, tmp_path: Path, report: list[str]) -> None:
+    seed = soaking.seed("QUORATE_CHAOS_SEED")
+    report.append(f"QUORATE_CHAOS_SEED={seed}")
+    chance, faults = random.Random(seed), 0
+    with running_bank(kind, tmp_path, _LEASE / SECOND) as bank:
+        end = time.monotonic() + soaking.seconds(float(os.environ.get("QUORATE_CHAOS_SECONDS", "60")))
+        while time.monotonic() < end:
+            candidates: list[Target] = [*bank.programs, bank.database, bank.database, *bank.kafka.members]
+            targets = chance.sample(candidates, chance.randint(1, 4))
+            if chance.random() < 0.5:
+                targets.append(bank.trap_relay(chance.choice(TRAPS)))
+            with ExitStack() as stack:
+                for target in [one for number, one in enumerate(targets) if one not in targets[:number]]:
+                    stack.enter_context(chance.choice([bank.killed, bank.frozen])(target))
+                    faults += 1
+                    time.sleep(chance.uniform(0, 0.3))
+                time.sleep(chance.choice([0, 0.2, 1.5]) * bank.task.lease)
+            bank.make_progress()
+        report.append(f"{faults} faults, {bank.check()}")
