@@ -165,7 +165,7 @@ wheel: $(VENV)/runtime.stamp
 
 bench-deps: deps-compat bytecode
 	$(PIP) -r requirements/bench.txt
-	scripts/deps/debezium
+	scripts/deps/debezium postgres
 	$(BIN)/python -m benchmarks.programs
 
 bench: bench-deps compile

@@ -1,1 +1,1 @@
-"""The benchmark of a commit to PostgreSQL and Kafka against an outbox table: ``python -m benchmarks.outbox``."""
+"""The benchmark of the outbox against Debezium and two-phase commit: ``python -m benchmarks.outbox``."""

@@ -1,8 +1,8 @@
-"""Compare Quorate's commit of a PostgreSQL row and a Kafka event with an outbox table that Debezium relays.
+"""Compare three ways to commit a row and a Kafka event: the outbox with our relay or Debezium, and two-phase commit.
 
 All modes use the same PostgreSQL server, Apache Kafka broker and read_committed consumer. After a warm-up of the JVMs,
 the run searches for Debezium's fastest settings. Then each round gives every mode a turn, in random order. The run
-fails unless rows and events match one to one.
+fails unless rows and events match one to one. At the end, it measures the relay alone, when idle and with a backlog.
 
 The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/benchmarks/transactions.md.
 """
@@ -13,12 +13,12 @@ import signal
 import sys
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
 
 from benchmarks import report
-from benchmarks.outbox import tables
-from benchmarks.outbox.debezium import TUNINGS
-from benchmarks.outbox.servers import TRACED, Delivery, Servers
+from benchmarks.outbox import backlogs, tables
+from benchmarks.outbox.relays import TUNINGS
+from benchmarks.outbox.servers import TWO_PHASE, Delivery, Memory, Servers
 from benchmarks.outbox.tables import LOADS, NAMES, PACED, Load, Samples
 from benchmarks.transactions.servers import make_folder, remove_folders
 from benchmarks.transactions.tables import plain
@@ -29,23 +29,17 @@ SETTLE_SECONDS = 0.5
 
 def warm_up(servers: Servers, seconds: float) -> None:
     """Make the JVMs compile Debezium's code, and the broker's code for plain and for transactional writes."""
-    # With the defaults, waiting dominates, and compiled code matters less.
-    with servers.connect["default"].relaying({}):
-        servers.run("default", 8, seconds / 2)
-    with servers.connect["tuned"].relaying(TUNINGS[0]):
-        relayed = len(servers.run("tuned", 8, seconds))
-    # The first transactions wait for the broker to create its transaction log.
-    for mode in ("store", "file"):
-        servers.run(mode, 8, SETTLE_SECONDS)
-    committed = len(servers.run("store", 8, seconds))
-    print(f"# warm-up: {relayed} events from the outbox, {committed} from Quorate", file=sys.stderr, flush=True)
+    with servers.turn("tuned", TUNINGS[0]):
+        servers.run("tuned", 8, seconds)
+    for mode in TWO_PHASE:
+        servers.run(mode, 8, seconds / 4)
 
 
 def tune(servers: Servers, seconds: float) -> Mapping[str, str]:
     """Return the connector settings with the lowest median latency on this machine."""
 
     def latency(settings: Mapping[str, str]) -> float:
-        with servers.connect["tuned"].relaying(settings):
+        with servers.turn("tuned", settings):
             servers.run("tuned", 1, SETTLE_SECONDS)
             median = tables.latency([servers.run("tuned", PACED.workers, seconds, PACED.pause)])
         print(f"# tuning: {settings}: p50 {median:.1f} ms", file=sys.stderr, flush=True)
@@ -54,27 +48,32 @@ def tune(servers: Servers, seconds: float) -> Mapping[str, str]:
     return min(TUNINGS, key=latency)
 
 
-def measure(servers: Servers, tuned: Mapping[str, str], rounds: int, seconds: float) -> Samples:
-    connectors: dict[str, Mapping[str, str]] = {"default": {}, "tuned": tuned}
+def measure(
+    servers: Servers, tuned: Mapping[str, str], rounds: int, seconds: float
+) -> tuple[Samples, dict[str, Memory]]:
+    sizes = {}
     samples: dict[str, dict[Load, list[list[Delivery]]]] = {mode: {load: [] for load in LOADS} for mode in NAMES}
     for number in range(rounds):
         for mode in random.Random(number).sample(list(NAMES), len(NAMES)):
-            with servers.connect[mode].relaying(connectors[mode]) if mode in connectors else nullcontext():
+            with servers.turn(mode, tuned) as pid:
                 servers.run(mode, 8, SETTLE_SECONDS)
                 for load in LOADS:
-                    found = servers.run(mode, load.workers, seconds * (2 if load.pause else 1), load.pause)
+                    found = servers.run(mode, load.workers, seconds * load.duration, load.pause)
                     samples[mode][load].append(found)
                     progress = f"{len(found)} events, p50 {tables.latency([found]):.1f} ms"
                     print(f"# round {number}: {mode}, {load.title}: {progress}", file=sys.stderr, flush=True)
-    return samples
+                sizes[mode] = servers.memory(mode, pid)
+    return samples, sizes
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.outbox", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=1.5, help="duration of a slice; twice that with pauses")
+    parser.add_argument("--seconds", type=float, default=1.5, help="duration of a slice; twice that with long pauses")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--warm-up", type=float, default=20.0, help="seconds of warm-up for each side")
-    parser.add_argument("--quick", action="store_true", help="one round, one second, and JVMs that are not yet warm")
+    parser.add_argument("--warm-up", type=float, default=20.0, help="seconds of warm-up for Debezium")
+    parser.add_argument(
+        "--quick", action="store_true", help="one round, one second, cold JVMs and no search for settings"
+    )
     parser.add_argument("--write", action="store_true", help="write the results to the page in docs/benchmarks/")
     arguments = parser.parse_args()
     if arguments.quick:
@@ -84,23 +83,23 @@ def main() -> int:
     machine = report.machine()
     with ExitStack() as stack:
         stack.callback(remove_folders)
-        servers = Servers(stack, make_folder("outbox"))
+        folder = make_folder("outbox")
+        servers = Servers(stack, folder)
         warm_up(servers, arguments.warm_up)
-        tuned = tune(servers, arguments.seconds)
-        samples = measure(servers, tuned, arguments.rounds, arguments.seconds)
-        memory = servers.memory()
-        servers.run(TRACED, 1, SETTLE_SECONDS)
-        traced = servers.run(TRACED, PACED.workers, arguments.seconds * 2, PACED.pause)
+        tuned = TUNINGS[3] if arguments.quick else tune(servers, arguments.seconds)
+        samples, sizes = measure(servers, tuned, arguments.rounds, arguments.seconds)
         events = servers.check()
+        servers.create_topic(backlogs.TOPIC)
+        alone = backlogs.measure(servers.kafka.bootstrap, folder, arguments.seconds * 2)
     setup = (
-        f"{machine}. PostgreSQL {servers.postgres_version}, Debezium {servers.connect['tuned'].version}; "
-        f"{arguments.warm_up:g} s of warm-up for each side, {arguments.rounds} rounds of "
+        f"{machine}. PostgreSQL {servers.postgres_version}, Debezium {servers.connect.version}; "
+        f"{arguments.warm_up:g} s of warm-up, {arguments.rounds} rounds of "
         f"slices of {arguments.seconds:g} s. Each of the {events:,} rows had exactly one event. "
         f"The fastest tuning was {', '.join(f'`{name}={value}`' for name, value in tuned.items())}."
     )
-    text = "\n\n".join([setup, *tables.speed(samples), *tables.extra_memory(memory)])
+    text = "\n\n".join([setup, *tables.speed(samples), *tables.memory(sizes), *alone])
     print(f"# {time.monotonic() - started:.0f} s", file=sys.stderr)
-    print(plain("\n\n".join([text, *tables.steps(traced)])))
+    print(plain(text))
     if arguments.write:
         report.write("transactions outbox", text)
     return 0

@@ -4,7 +4,8 @@ import itertools
 import json
 import subprocess
 import sys
-from contextlib import ExitStack
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,17 +14,20 @@ import psycopg
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from tests.support.databases import Postgres
+from tests.support.debezium import Connect
 from tests.support.kafka import APACHE, TIMEOUT_S, Cluster
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
 from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS
-from benchmarks.outbox.application import TABLES, TOPIC, Commit, Settings, Slice
+from benchmarks.outbox import relays
+from benchmarks.outbox.application import TOPIC, Commit, Settings, Slice
 from benchmarks.outbox.consumer import Consumer
-from benchmarks.outbox.debezium import WORKERS, Connect
+from benchmarks.usage import resident_mib
+from quorate import outbox
 
-TRACED = "traced"
-"""The mode "store" with the ``watch`` hook. It has its own process, so that the hook does not slow the measurements."""
+TWO_PHASE = ("store", "file")
+"""The modes that use two-phase commit. The others use the outbox."""
 _ORDERS_PER_SLICE = 10**9
 
 
@@ -35,23 +39,15 @@ class Delivery(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """The resident and the proportional set size of a process, in MiB."""
+    """The resident and proportional set size of a mode's additional process, and the application's RSS, in MiB."""
 
     rss: float
     pss: float
-
-
-def _memory(pid: int) -> Memory:
-    found = psutil.Process(pid).memory_full_info()
-    return Memory(found.rss / 2**20, found.pss / 2**20)
+    application: float
 
 
 class Servers:
-    """Starts the servers. Closing ``stack`` stops every process.
-
-    Attributes:
-        connect: The Connect worker of each mode that uses the outbox. The modes "store" and "file" use Quorate.
-    """
+    """Starts the servers. Closing ``stack`` stops every process."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         self._stack = stack
@@ -60,32 +56,40 @@ class Servers:
         self._firsts = itertools.count(0, _ORDERS_PER_SLICE)
         self._postgres = stack.enter_context(Postgres(folder / "pg", {"wal_level": "logical"}))
         with psycopg.connect(self._postgres.conninfo) as pg:
-            pg.execute(TABLES)
+            pg.execute("create table orders (id bigint primary key, quantity int not null)")
+            for statement in outbox.ddl("postgresql"):
+                pg.execute(statement)
             self.postgres_version = pg.info.parameter_status("server_version")
         settings = {"transaction.state.log.min.isr": "1"}
-        self._kafka = stack.enter_context(Cluster(APACHE, folder / "kafka", 1, settings, options=BROKER_JVM_OPTIONS))
-        self.connect = {
-            mode: Connect(folder / mode, self._kafka.bootstrap, self._postgres, own) for mode, own in WORKERS.items()
-        }
-        for worker in self.connect.values():
-            worker.process.start()
-            stack.callback(worker.process.kill)
+        self.kafka = stack.enter_context(Cluster(APACHE, folder / "kafka", 1, settings, options=BROKER_JVM_OPTIONS))
+        self.connect = Connect(folder / "connect", self.kafka.bootstrap, self._postgres, relays.CONNECT_JVM_OPTIONS)
+        stack.enter_context(self.connect)
         self._store = stack.enter_context(KvCluster(folder, 1))
-        admin = AdminClient({"bootstrap.servers": self._kafka.bootstrap})
-        admin.create_topics([NewTopic(TOPIC, 1, 1)])[TOPIC].result(TIMEOUT_S)
-        self._kafka.wait_for_topic(TOPIC)
-        self._consumer = Consumer(self._kafka.bootstrap)
+        self.create_topic(TOPIC)
+        self._consumer = Consumer(self.kafka.bootstrap)
         stack.callback(self._consumer.close)
+
+    def create_topic(self, name: str) -> None:
+        admin = AdminClient({"bootstrap.servers": self.kafka.bootstrap})
+        admin.create_topics([NewTopic(name, 1, 1)])[name].result(TIMEOUT_S)
+        self.kafka.wait_for_topic(name)
+
+    def turn(self, mode: str, tuning: Mapping[str, str]) -> AbstractContextManager[int | None]:
+        """Run the mode's relay, if it has one. The value is the id of the mode's additional process."""
+        if mode in TWO_PHASE:
+            return nullcontext(self._store.processes[1].pid if mode == "store" else None)
+        if mode == "relay":
+            return relays.relay(self._postgres.url, self.kafka.bootstrap, self._folder)
+        return relays.debezium(self.connect, self._postgres, tuning if mode == "tuned" else {})
 
     def _application(self, mode: str) -> "subprocess.Popen[str]":
         if mode not in self._applications:
             decisions = str(self._folder / "decisions") if mode == "file" else self._store.addresses[0]
             settings = Settings(
                 self._postgres.conninfo,
-                self._kafka.bootstrap,
-                "" if mode in WORKERS else decisions,
+                self.kafka.bootstrap,
+                decisions if mode in TWO_PHASE else "",
                 str(self._folder / f"{mode}.jsonl"),
-                mode == TRACED,
             )
             command = [sys.executable, "-m", "benchmarks.outbox.application", json.dumps(settings)]
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
@@ -105,12 +109,12 @@ class Servers:
         self._consumer.wait_for([commit.order for commit in commits])
         return [Delivery(commit, self._consumer.arrivals[commit.order]) for commit in commits]
 
-    def memory(self) -> dict[str, Memory]:
-        """Return the memory of each mode's application process, and of its additional server as "MODE server"."""
-        pids = {mode: process.pid for mode, process in self._applications.items()}
-        pids |= {f"{mode} server": worker.process.pid for mode, worker in self.connect.items()}
-        pids["store server"] = self._store.processes[1].pid
-        return {name: _memory(pid) for name, pid in pids.items()}
+    def memory(self, mode: str, pid: int | None) -> Memory:
+        application = resident_mib(self._applications[mode].pid)
+        if pid is None:
+            return Memory(0.0, 0.0, application)
+        found = psutil.Process(pid).memory_full_info()
+        return Memory(found.rss / 2**20, found.pss / 2**20, application)
 
     def check(self) -> int:
         """Exit with an error unless rows and events match one to one. Return their number."""
