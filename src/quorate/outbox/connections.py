@@ -14,8 +14,8 @@ from quorate.errors import UsageError
 from quorate.outbox.dialects import MYSQL, POSTGRESQL, Dialect, dialect_of
 
 Value = TypeVar("Value")
-_IDLE: Final = 0
-"""libpq's PQTRANS_IDLE."""
+_IDLE, _ACTIVE = 0, 1
+"""libpq's PQTRANS_IDLE and PQTRANS_ACTIVE. A pipeline is active, in a transaction or not, until it is synchronized."""
 _IN_TRANSACTION: Final = 1
 """MySQL's SERVER_STATUS_IN_TRANS."""
 
@@ -47,6 +47,9 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
     execute: Callable[[Statement], Result]
     match _kind(connection):
         case "psycopg.Connection" | "psycopg2.connection":
+            if connection.autocommit and connection.info.transaction_status == _ACTIVE:
+                with connection.pipeline() as pipeline:
+                    pipeline.sync()
             _require_transaction(not connection.autocommit or connection.info.transaction_status != _IDLE)
             dialect, execute = POSTGRESQL, partial(_execute, partial(_plain_cursor, connection))
         case "pymysql.Connection":
@@ -81,6 +84,9 @@ async def run_async(connection: Any, operation: Callable[[Dialect], Steps[Value]
     value: Value
     match _kind(connection):
         case "psycopg.AsyncConnection":
+            if connection.autocommit and connection.info.transaction_status == _ACTIVE:
+                async with connection.pipeline() as pipeline:
+                    await pipeline.sync()
             _require_transaction(not connection.autocommit or connection.info.transaction_status != _IDLE)
             dialect, execute = POSTGRESQL, partial(_execute_async, connection)
         case "aiomysql.Connection":

@@ -9,8 +9,10 @@ from uuid import UUID
 
 from quorate.outbox import connections
 from quorate.outbox.connections import Statement, Steps
-from quorate.outbox.dialects import POSTGRESQL, Dialect, checked_name, placeholders
+from quorate.outbox.dialects import POSTGRESQL, Dialect, checked_name
 
+_RETENTION_MAX: Final = timedelta(days=36_500)
+"""A much longer time would leave the databases' range of dates."""
 _PURGE_ROWS: Final = 200
 _PURGES_PER_RETENTION: Final = 10_000
 """With the default retention, old ids are removed about every two minutes."""
@@ -32,7 +34,7 @@ class Inbox:
         if retention <= timedelta(0):
             raise ValueError(f"retention is {retention}, expected a positive time")
         self._consumer = checked_name("consumer", consumer)
-        self._retention = retention.total_seconds()
+        self._retention = min(retention, _RETENTION_MAX).total_seconds()
         self._next_purge = time.monotonic()
 
     def record(self, connection: Any, message: Any) -> bool:
@@ -66,18 +68,23 @@ class Inbox:
         return bool(inserted.rows)
 
     def _purge(self, dialect: Dialect) -> Steps[None]:
-        """Delete old ids without waiting for a lock, and without MySQL's locks on ranges, which could deadlock."""
-        old = f"select id from quorate_inbox where consumer = %s and received_at < {dialect.after(-self._retention)}"
-        ids, count = yield Statement(f"{old} order by received_at limit {_PURGE_ROWS}", (self._consumer,), True)
+        """Delete old ids without waiting for a lock."""
+        old = f"from quorate_inbox where consumer = %s and received_at < {dialect.after(-self._retention)}"
+        oldest = f"{old} order by received_at limit {_PURGE_ROWS}"
+        if dialect is POSTGRESQL:
+            rows = f"array(select id {oldest} for update skip locked)"
+            sql = f"delete from quorate_inbox where consumer = %s and id = any({rows}) returning 1"
+            _, count = yield Statement(sql, (self._consumer, self._consumer), True)
+        else:
+            # The cast avoids bytes, which some versions of aiomysql cannot send back.
+            ids, count = yield Statement(f"select cast(id as char) {oldest}", (self._consumer,), True)
+            # InnoDB would block inserts: around the rows of a statement for several keys, and after each skipped row.
+            for key in ((self._consumer, one) for one in ids):
+                if not (yield Statement(f"select 1 {old} and id = %s for update skip locked", key, True)).rows:
+                    break
+                yield Statement("delete from quorate_inbox where consumer = %s and id = %s", key)
         if count < _PURGE_ROWS:
             self._next_purge = time.monotonic() + self._retention / _PURGES_PER_RETENTION
-        if ids:
-            by_key = old if dialect is POSTGRESQL else old.replace(" where", " force index (primary) where")
-            sql = f"{by_key} and id in {placeholders(ids)} for update skip locked"
-            ids, _ = yield Statement(sql, (self._consumer, *ids), True)
-        if ids:
-            sql = f"{dialect.delete.format('quorate_inbox')} where consumer = %s and id in {placeholders(ids)}"
-            yield Statement(sql, (self._consumer, *ids))
 
 
 def _id_of(message: Any) -> str:

@@ -50,7 +50,7 @@ class Publisher:
             from confluent_kafka import KafkaException, Producer
         for name, value in settings.items():
             if name.removeprefix("topic.") in _RESERVED and not (name.endswith("acks") and value in ("all", "-1", -1)):
-                raise UsageError(f"the relay does not allow the producer's setting {name}={value}")
+                raise UsageError(f"the relay does not allow the producer's setting {name}")
         if not settings.get("bootstrap.servers"):
             raise UsageError("the relay needs Kafka's address, in the producer's setting bootstrap.servers")
         chosen = {**_DEFAULTS, "logger": log, **settings}

@@ -116,7 +116,9 @@ class Relay:
                         with closing(Table(self._database)) as table:
                             self._relay(table, current, stop.fileno())
                 except Exception as error:
-                    if str(error) != self.error and not self._stopping.is_set():
+                    if self._stopping.is_set():
+                        break
+                    if str(error) != self.error:
                         log.error("cannot publish events: %s", error, exc_info=not isinstance(error, QuorateError))
                     self.error = str(error) or repr(error)
 
@@ -145,7 +147,7 @@ class Relay:
                 else:
                     table.stay_awake()
                     publisher.poll()
-                    self._stopping.wait(self._poll_interval)
+                    self._stopping.wait(min(self._poll_interval, _RETRY_PAUSE / SECOND))
                 idle_since, busy = time.monotonic(), True
         finally:
             # Another relay may be able to reach Kafka.

@@ -7,9 +7,9 @@ import re
 import selectors
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
 
 from quorate.common.extras import importing
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -63,6 +63,9 @@ class Database(NamedTuple):
 def parse_url(url: str) -> Database:
     """Parse a URL, or a connection string of libpq. Raises UsageError, whose message has no password."""
     url = re.sub(r"\A(\w+)\+\w+://", r"\1://", url)
+    if re.match(r"\w+://[^@]*[@/?#].*@", url):
+        # The driver would take a part of the password for the host or port, and show it in its error.
+        raise UsageError("the database's URL is ambiguous, expected %40, %2F, %3F and %23 for @, /, ? and # in a value")
     if url.startswith(("mysql://", "mariadb://")):
         return _mysql(url)
     if not re.match(r"postgres(ql)?://|\s*\w+\s*=", url):
@@ -98,7 +101,7 @@ def _mysql(url: str) -> Database:
         host=parts.hostname,
         port=port,
         user=unquote(parts.username or "") or None,
-        password=unquote(parts.password or ""),
+        password=unquote_to_bytes(parts.password or ""),
         database=unquote(parts.path[1:]) or None,
         autocommit=True,
         read_timeout=_TIMEOUT // SECOND,
@@ -207,9 +210,15 @@ class Table:
         """True if each transaction that adds an event sends a notification."""
         return self._asleep
 
+    @cached_property
+    def _owns_session(self) -> bool:
+        """False behind a pooler, which makes up the process id. A lock or LISTEN would stay in a shared session."""
+        sql = "select pg_backend_pid()"
+        return self.dialect is POSTGRESQL and self.query(sql) == [(self._connection.info.backend_pid,)]
+
     def fall_asleep(self) -> bool:
         """Request notifications. That fails while a transaction is open that has added an event without one."""
-        if self.dialect is POSTGRESQL:
+        if self._owns_session:
             if not self._listening:
                 self._connection.add_notify_handler(self._notify)
                 self.execute(f"listen {CHANNEL}")

@@ -11,9 +11,11 @@ import psycopg
 import pytest
 from tests.faults.transactions.test_timeouts import stopped
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.support.clusters import running_cluster
 from tests.support.databases import PgBouncer, Postgres, why_no_pgbouncer
+from tests.support.outboxes import Database
 
-from quorate import transactions
+from quorate import outbox, transactions
 from quorate.transactions import AbortedError
 from quorate.transactions.errors import ParticipantError
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -169,3 +171,24 @@ def test_direct_address_must_lead_to_the_same_database(bank: Bank, decisions: Pa
                     run(orders, "check_server")
                 with pytest.raises(transactions.ConfigurationError, match=message):
                     coordinator.transaction(TRANSACTION_TIMEOUT).enlist(orders)
+
+
+def test_relay_leaves_nothing_in_shared_sessions(bank: Bank, tmp_path: Path) -> None:
+    """Its lock could not be released from another session, and its notifications would go to other clients."""
+    if reason := why_no_pgbouncer():
+        pytest.skip(reason)
+    with (
+        Database(bank.postgres).tables() as database,
+        PgBouncer(tmp_path / "pgbouncer", bank.postgres, "transaction", {"default_pool_size": "1"}) as bouncer,
+        running_cluster(kafka=1) as cluster,
+        outbox.Relay(bouncer.conninfo, cluster.kafka.hosts),
+        psycopg.connect(bouncer.conninfo, prepare_threshold=None) as connection,
+    ):
+        for _ in range(3):
+            outbox.add(connection, "order", 1, "changed", None)
+            connection.commit()
+            until(lambda: not database.payloads(), "the relay has published the event")
+        assert len(cluster.kafka.records("outbox.event.order")) >= 3
+        assert connection.execute("select pg_listening_channels()").fetchall() == []
+        locks = "select 1 from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()"
+        assert connection.execute(locks).fetchall() == []

@@ -14,6 +14,7 @@ from quorate.errors import UsageError
 from quorate.outbox import Backlog, Relay, Status, ddl
 from quorate.outbox.dialects import DIALECTS
 from quorate.outbox.relay import TOPIC_PREFIX
+from quorate.runtime.disk.secret_files import hide_arguments
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -66,6 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
         return 0
     if not arguments.database:
         raise UsageError("no database: give its URL with --database or in $DATABASE_URL")
+    hide_arguments([arguments.database])
     backlog = Backlog(arguments.database)
     if arguments.action == "relay":
         return _relay(arguments, backlog)

@@ -1,0 +1,72 @@
+"""The relay's statements, one step at a time. ``test_relay`` has the whole relay."""
+
+import select
+import socket
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from tests.support.commands import TIMEOUT_S
+from tests.support.outboxes import Database
+
+from quorate import outbox
+from quorate.outbox.table import Table, parse_url
+
+
+@contextmanager
+def table_of(database: Database) -> Iterator[Table]:
+    with closing(Table(parse_url(database.url))) as table:
+        yield table
+
+
+def test_lease_has_one_holder_until_it_expires(database: Database) -> None:
+    with table_of(database) as table:
+        assert [table.take_lease(name, 3600) for name in "ab"] == [True, False]
+        assert [table.renew_lease(name, -1) for name in "ba"] == [False, True]
+        assert table.take_lease("b", 3600)
+        assert not table.renew_lease("a", 3600)
+    assert outbox.Backlog(database.url).status().relay == "b"
+
+
+def test_reused_sequence_number_is_another_event(database: Database) -> None:
+    """A database that is restored, or a replica that is promoted, assigns the lost numbers again."""
+    database.add("order", (1, "new"))
+    with table_of(database) as table:
+        (event,) = table.oldest()
+        lost = event._replace(id="00000000-0000-0000-0000-000000000000")
+        table.refuse(lost, "too large")
+        table.delete([lost])
+        assert table.oldest() == [event]
+
+
+def test_batch_has_a_limited_size(postgres: Database) -> None:
+    postgres.add("order", *[(key, "x" * (3 << 20)) for key in range(4)])
+    with table_of(postgres) as table:
+        assert [len(event.payload or "") for event in table.oldest()] == [3 << 20] * 3
+
+
+def test_relay_cannot_sleep_while_a_silent_transaction_is_open(postgres: Database) -> None:
+    with table_of(postgres) as table, postgres.connect() as connection:
+        outbox.add(connection, "order", 1, "created", None)
+        assert not table.fall_asleep()
+
+
+def test_transactions_notify_only_while_a_relay_sleeps(postgres: Database) -> None:
+    with table_of(postgres) as table, postgres.connect() as listener:
+        listener.execute("listen quorate_outbox")
+        listener.commit()
+        for change in table.fall_asleep, table.stay_awake:
+            change()
+            postgres.add("order", (1, None))
+            postgres.run("notify quorate_outbox, 'marker'")
+        received = [one.payload for one in listener.notifies(timeout=TIMEOUT_S, stop_after=3)]
+        assert received == ["", "marker", "marker"]
+
+
+def test_notification_that_arrives_with_a_response_is_not_lost(postgres: Database) -> None:
+    stop, signal = socket.socketpair()
+    with stop, signal, table_of(postgres) as table:
+        assert table.fall_asleep()
+        postgres.add("order", (1, None))
+        assert select.select([table._connection], [], [], TIMEOUT_S)[0]
+        table.query("select 1")
+        table.wait(3600, stop.fileno())
