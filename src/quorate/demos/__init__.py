@@ -9,7 +9,7 @@ Each module has a function ``run(demo)``. ``narration`` prints for it, and ``zh.
 from typing import Final, NamedTuple
 
 TABLE_MARKER: Final = "postgres"
-"""A file in the run's temporary directory. If it exists, the run may have created a table in the user's database."""
+"""A file in the run's temporary directory. If it exists, the run may have created tables in the user's database."""
 
 
 class Mechanism(NamedTuple):
@@ -28,5 +28,6 @@ MECHANISMS: Final = {
     "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr"),
     "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine"),
     "registry": Mechanism("Service registry", "service_registry", "registry.curator.bridge"),
+    "outbox": Mechanism("Outbox and inbox", "outbox", "outbox.relay"),
 }
 """The mechanisms by the name that ``quorate demo`` takes."""

@@ -19,12 +19,12 @@ from quorate.errors import QuorateError
 def main(result_file: Path) -> int:
     """Run the demo, and return the exit status."""
     settings = json.load(sys.stdin)
-    module = import_module(settings.pop("module"))
+    module = settings.pop("module")
     demo = Demo(**settings)
     # The clients would log every connection that a fault breaks.
     logging.disable()
     try:
-        module.run(demo)
+        import_module(module).run(demo)
         status, result = 0, demo.result
     except Exception as error:
         if not isinstance(error, QuorateError):

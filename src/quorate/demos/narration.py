@@ -4,6 +4,7 @@ Every text is an English template for ``str.format``. For Chinese, it is first r
 """
 
 import functools
+import multiprocessing
 import os
 import re
 import signal
@@ -100,6 +101,11 @@ class Demo:
         """Print a fault that is about to be injected."""
         self._print(self._timed(time.time(), source, styled(translate(self.language, text, **values), RED)))
 
+    def die(self, name: str) -> None:
+        """Kill this process, which ``until_killed`` has started."""
+        self.fault(name, "process {pid} is killed with SIGKILL", pid=os.getpid())
+        os.kill(os.getpid(), signal.SIGKILL)
+
     def anomaly(self, observed: bool, text: str, /, **values: object) -> None:
         """Report the damage that the mechanism prevents. Raises CheckFailedError unless it was ``observed``."""
         self._verdict(observed, "✗", RED, translate(self.language, text, **values))
@@ -191,6 +197,14 @@ class Demo:
             for log in _logs:
                 log.catch_up()
             _write(*lines)
+
+
+def until_killed(function: Callable[..., None], *arguments: object) -> None:
+    """Call a function in a new process, which must die of SIGKILL."""
+    process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
+    process.start()
+    process.join(2 * TIMEOUT / SECOND)
+    assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
 def _write(*lines: str) -> None:

@@ -1,4 +1,4 @@
-"""The table in the user's PostgreSQL database, for ``quorate demo 2pc --postgres``. It has a row for each transfer."""
+"""The objects in the user's database, for ``quorate demo --postgres``: a table of transfers, or the outbox's schema."""
 
 import tempfile
 from pathlib import Path
@@ -23,15 +23,25 @@ def _execute(address: str, statement: str) -> list[tuple[object, ...]]:
         raise QuorateError(f"PostgreSQL: {error}") from None
 
 
-def create(address: str, run_id: str) -> None:
-    """Create the table of a run. Raises QuorateError."""
+def _create(address: str, statement: str) -> None:
     try:
         psycopg.conninfo.conninfo_to_dict(address)
     except psycopg.Error:  # Its message could show the password.
         raise QuorateError("--postgres: expected postgresql://USER@HOST/DATABASE, or host=… dbname=…") from None
     _execute(address, "select")  # An unreachable server needs no clean-up.
     Path(tempfile.gettempdir(), TABLE_MARKER).touch()
-    _execute(address, f"create table quorate_demo_{run_id} (amount int)")
+    _execute(address, statement)
+
+
+def create(address: str, run_id: str) -> None:
+    """Create the table of a run. Raises QuorateError."""
+    _create(address, f"create table quorate_demo_{run_id} (amount int)")
+
+
+def create_schema(address: str, run_id: str) -> str:
+    """Create the schema of a run, and return a connection string that sees no other one. Raises QuorateError."""
+    _create(address, f"create schema quorate_demo_{run_id}")
+    return psycopg.conninfo.make_conninfo(address, options=f"-c search_path=quorate_demo_{run_id}")
 
 
 def count(address: str, run_id: str) -> int:
@@ -40,11 +50,12 @@ def count(address: str, run_id: str) -> int:
 
 
 def drop(address: str, run_id: str) -> None:
-    """Roll back the transactions that an interrupted run has left prepared, and drop its table. Raises QuorateError."""
+    """Roll back transactions that an interrupted run has left prepared, and drop its tables. Raises QuorateError."""
     table = f"quorate_demo_{run_id}"
     # The server may still be executing the last statement of a killed client.
     sessions = f"pg_locks where relation = to_regclass('{table}') and pid <> pg_backend_pid()"
     _execute(address, f"select pg_terminate_backend(pid, 5000) from {sessions}")
     for (name,) in _execute(address, f"select gid from pg_prepared_xacts where gid like 'q.demo-{run_id}.%'"):
         _execute(address, f"rollback prepared '{name}'")
-    _execute(address, f"set lock_timeout = '{_CONNECT_TIMEOUT // SECOND}s'; drop table if exists {table}")
+    drops = f"drop table if exists {table}; drop schema if exists {table} cascade"
+    _execute(address, f"set lock_timeout = '{_CONNECT_TIMEOUT // SECOND}s'; {drops}")

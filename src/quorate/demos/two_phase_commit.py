@@ -3,15 +3,13 @@
 Each bank is a separate key-value store. A third store, with three members, holds the coordinators' decisions.
 """
 
-import multiprocessing
 import os
-import signal
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any
 
 from quorate.common.time_units import SECOND
-from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 from quorate.transactions import AbortedError, Branch, Kv, Participant, Postgres, VotedNoError
@@ -67,7 +65,7 @@ class Program:
                 self.demo.event("coordinator", "has written the decision to the replicated log")
             seen.add((when, step))
             if (crash, "log: decide") in seen:
-                self.die("coordinator")
+                self.demo.die("coordinator")
 
         participants: list[Narrated] = [Bank("bank-a", self.bank_a), Bank("bank-b", self.bank_b)]
         if self.demo.postgres:
@@ -93,25 +91,13 @@ class Program:
             balance = int(bank_a.list()[0].value) - 30
             bank_a.put("alice", b"%d" % balance)
         self.demo.event("bank-a", "Alice now has {balance}", balance=balance)
-        self.die("program")
-
-    def die(self, name: str) -> None:
-        self.demo.fault(name, "process {pid} is killed with SIGKILL", pid=os.getpid())
-        os.kill(os.getpid(), signal.SIGKILL)
+        self.demo.die("program")
 
     def recover(self) -> None:
         """Finish the transactions of other coordinators. Normally, each coordinator does this in the background."""
         with self.coordinator() as coordinator:
             self.demo.event("coordinator", "process {pid} looks for prepared transactions", pid=os.getpid())
             self.demo.wait_for(lambda: not coordinator.sweep().in_doubt, "recovery")
-
-
-def until_killed(function: Callable[..., None], *arguments: object) -> None:
-    """Call a function in a new process, which must die of SIGKILL."""
-    process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
-    process.start()
-    process.join(2 * TIMEOUT / SECOND)
-    assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
 def run(demo: Demo) -> None:

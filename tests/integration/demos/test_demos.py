@@ -16,7 +16,10 @@ import pytest
 from tests.support.databases import Postgres, why_no_postgres
 from tests.support.processes import free_ports, restore_signals, wait_until
 
+from quorate import outbox
 from quorate.demos import MECHANISMS
+
+WITHOUT_DATABASE = [name for name in MECHANISMS if name != "outbox"]
 
 
 def running_in(folder: str) -> list[str]:
@@ -69,22 +72,23 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
 
 def check_steps(output: str) -> None:
     assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
-    assert re.fullmatch("✗✓+", "".join(re.findall("[✗✓]", output)))
+    assert re.fullmatch("✗+✓+", "".join(re.findall("[✗✓]", output)))
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("name", MECHANISMS)
+@pytest.mark.parametrize("name", WITHOUT_DATABASE)
 def test_a_demo_shows_its_point(name: str) -> None:
-    """In CI, the next test runs every demo, and the test with PostgreSQL checks the steps of one."""
+    """In CI, the next test runs these demos, and the test with PostgreSQL checks the steps of two."""
     check_steps(passed(name))
 
 
 @pytest.mark.slow
 def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
     rows = passed("all", locale="zh_CN.UTF-8").splitlines()[-len(MECHANISMS) :]
-    assert [(row.split()[0], row.split()[3]) for row in rows] == [(name, "通过") for name in MECHANISMS]
+    verdicts = {row.split()[0]: row.split()[3] for row in rows}
+    assert verdicts == {**dict.fromkeys(WITHOUT_DATABASE, "通过"), "outbox": "跳过"}
 
 
 @pytest.mark.parametrize(
@@ -133,3 +137,18 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
         with demo("2pc", "--postgres", server.conninfo) as process:
             interrupt(process, "in doubt")
         assert connection.execute(remains).fetchall() == []
+
+        # The demo must neither publish the events of the user's own outbox nor drop it.
+        for statement in outbox.ddl("postgresql"):
+            connection.execute(statement.encode())
+        with connection.transaction():
+            own = outbox.add(connection, "order", 1, "created", None)
+        check_steps(passed("outbox", "--postgres", server.conninfo))
+        assert connection.execute("select id from quorate_outbox").fetchall() == [(own,)]
+        assert connection.execute("select nspname from pg_namespace where nspname ~ 'demo'").fetchall() == []
+
+
+def test_the_outbox_demo_asks_for_a_database() -> None:
+    with demo("outbox") as process:
+        assert "add --postgres" in process.communicate()[1]
+    assert process.returncode == 2

@@ -30,7 +30,8 @@ from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.runtime.process import pdeathsig, syscalls
 
 _ALL: Final = "all"
-_TWO_PHASE: Final = "2pc"
+_OUTBOX: Final = "outbox"
+_WITH_POSTGRES: Final = ("2pc", _OUTBOX)
 _TIME_LIMIT: Final = 10 * MINUTE
 _SOCKET_ROOM: Final = 64
 """The bytes for a demo's directory, and for the socket paths of the clusters in it."""
@@ -50,15 +51,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--postgres",
         metavar="ADDRESS",
         default="",
-        help=f"a PostgreSQL database that takes part in {_TWO_PHASE}, as a URL or a connection string; the demo "
-        "creates one table there, and drops it",
+        help="a PostgreSQL database, as a URL or a connection string; outbox needs one, and 2pc can use it; the demo "
+        "creates a schema or a table there, and drops it",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Return 0 if every check held, 1 if one did not, or 128 plus the number of the signal that ended the run."""
-    if arguments.postgres and arguments.name not in (_TWO_PHASE, _ALL):
-        raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected {_TWO_PHASE} or {_ALL}")
+    if arguments.postgres and arguments.name not in (*_WITH_POSTGRES, _ALL):
+        raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected 2pc, outbox or all")
+    if arguments.name == _OUTBOX and not arguments.postgres:
+        raise UsageError("the demo outbox needs a database: add --postgres postgresql://USER@HOST/DATABASE")
     hide_arguments([arguments.postgres] if arguments.postgres else [])
     language = arguments.lang or _locale_language()
     if not isinstance(sys.stdout, io.TextIOWrapper):
@@ -68,9 +71,12 @@ def run(arguments: argparse.Namespace) -> int:
     rows = [[translate(language, heading) for heading in ("Demo", "Time", "Check", "Result")]]
     status = 0
     for name in MECHANISMS if arguments.name == _ALL else [arguments.name]:
+        if name == _OUTBOX and not arguments.postgres:
+            rows.append([name, "0 s", translate(language, "skipped"), translate(language, "needs --postgres ADDRESS")])
+            continue
         mechanism, began = MECHANISMS[name], time.monotonic()
         _print(styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD))
-        passed, result = runner.run(mechanism, arguments.postgres if name == _TWO_PHASE else "")
+        passed, result = runner.run(mechanism, arguments.postgres if name in _WITH_POSTGRES else "")
         if runner.signal:
             return 128 + runner.signal
         files = {"demo": _path(f"demos.{mechanism.demo}"), "source": _path(mechanism.source)}

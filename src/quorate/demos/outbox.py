@@ -1,0 +1,121 @@
+"""Outbox and inbox: an order is shipped once, although the shop and the consumer die at the worst moments.
+
+The tables are in a schema of the user's PostgreSQL database, which ``quorate demo`` drops afterwards.
+"""
+
+from contextlib import closing
+from dataclasses import dataclass
+
+from quorate import outbox
+from quorate.common.extras import importing
+from quorate.demos.narration import Demo, until_killed
+from quorate.testing import Cluster
+
+with importing("postgres", "this demo"):
+    import psycopg
+with importing("outbox", "this demo"):
+    from confluent_kafka import Consumer, TopicPartition
+
+from quorate.demos import postgres_ledger
+
+NAIVE_TOPIC, TOPIC = "orders", "outbox.event.order"
+
+
+@dataclass
+class Shop:
+    """Takes orders, and ships them in its consumer. ``safe`` selects the outbox and the inbox."""
+
+    demo: Demo
+    database: str
+    kafka: str
+    safe: bool
+
+    def order(self, number: int, crash: bool = False, cancel: bool = False) -> None:
+        """Store an order. Without the outbox, the caller must then send its event."""
+        with psycopg.connect(self.database) as connection, connection.transaction(force_rollback=cancel):
+            connection.execute("insert into orders values (%s)", (number,))
+            if self.safe:
+                outbox.add(connection, "order", number, "created", {"item": "apples"})
+                self.demo.event("shop", "adds order {number} and its event to one transaction", number=number)
+        if cancel:
+            self.demo.event("shop", "rolls order {number} back", number=number)
+        else:
+            self.demo.event("shop", "commits order {number}", number=number)
+        if crash:
+            self.demo.die("shop")
+
+    def ship(self, crash: bool = False) -> None:
+        """Handle the record at the group's committed offset, and then commit the next offset."""
+        settings = {"group.id": "shipping", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        with closing(Consumer({"bootstrap.servers": self.kafka, "log_level": 0, **settings})) as consumer:
+            consumer.assign([TopicPartition(TOPIC if self.safe else NAIVE_TOPIC, 0)])
+            (message,) = self.demo.wait_for(
+                lambda: [one for one in consumer.consume(1, 0.1) if not one.error()], "the order's event"
+            )
+            number = int(message.key() or b"")
+            with psycopg.connect(self.database) as connection, connection.transaction():
+                if not self.safe or outbox.Inbox("shipping").record(connection, message):
+                    connection.execute("insert into shipments values (%s)", (number,))
+                    self.demo.event("consumer", "ships order {number}", number=number)
+                else:
+                    self.demo.event("consumer", "skips order {number}: its event is in the inbox", number=number)
+            if crash:
+                self.demo.die("consumer")
+            consumer.commit(message=message, asynchronous=False)
+
+
+def run(demo: Demo) -> None:
+    database = postgres_ledger.create_schema(demo.postgres, demo.id)
+    with Cluster(kafka=1) as cluster, psycopg.connect(database, autocommit=True) as connection:
+        kafka = cluster.kafka
+        for statement in *outbox.ddl("postgresql"), "create table orders (id int)", "create table shipments (id int)":
+            connection.execute(statement.encode())
+        for topic in NAIVE_TOPIC, TOPIC:
+            kafka.create_topic(topic, partitions=1)
+
+        def count(number: int, topic: str) -> dict[str, int]:
+            found = {"events": sum(record.key == b"%d" % number for record in kafka.records(topic))}
+            for table in "orders", "shipments":
+                found[table] = len(connection.execute(f"select from {table} where id = {number}".encode()).fetchall())
+            return found
+
+        def relay() -> None:
+            with outbox.Relay(database, kafka.hosts):
+                demo.wait_for(lambda: not connection.execute("select 1 from quorate_outbox").fetchall(), "the relay")
+            demo.event("relay", "has published the committed events, and deleted them from the outbox")
+
+        demo.part("Without it: a commit, and then a message")
+        shop = Shop(demo, database, kafka.hosts, safe=False)
+        demo.say("The shop dies after its commit, before it sends the event.")
+        until_killed(shop.order, 1, True)
+        found = count(1, NAIVE_TOPIC)
+        lost = (found["orders"], found["events"]) == (1, 0)
+        demo.anomaly(lost, "A dual write: {orders} order in the database, {events} events in Kafka", **found)
+        demo.say("The next event is sent. The consumer dies before it commits its offset, and starts again.")
+        shop.order(2)
+        kafka.produce(NAIVE_TOPIC, '{"item": "apples"}', key="2")
+        until_killed(shop.ship, True)
+        shop.ship()
+        found = count(2, NAIVE_TOPIC)
+        demo.anomaly(found["shipments"] == 2, "A duplicate: {orders} order, {shipments} shipments", **found)
+
+        demo.part("The mechanism: the event commits with the order, and its id with the shipment")
+        shop = Shop(demo, database, kafka.hosts, safe=True)
+        shop.order(3, cancel=True)
+        shop.order(4)
+        relay()
+        shop.ship()
+        found = count(3, TOPIC)
+        demo.check(not any(found.values()), "Rolled back: {orders} orders, {events} events", **found)
+        found = count(4, TOPIC)
+        once = found["orders"] == found["shipments"] == 1
+        demo.check(once, "Committed: {orders} order, {shipments} shipment", **found)
+
+        demo.part("A fault: both crashes of part 1, now with the outbox and the inbox")
+        until_killed(shop.order, 5, True)
+        relay()
+        until_killed(shop.ship, True)
+        shop.ship()
+        found = count(5, TOPIC)
+        once = found["orders"] == found["shipments"] == 1
+        demo.check(once, "Nothing is lost or repeated: {orders} order, {shipments} shipment", **found)
