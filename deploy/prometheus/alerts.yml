@@ -213,3 +213,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is idle only {{ $value | humanizePercentage }} of the time"
           action: "Requests will soon queue. Add brokers, or move partitions away with `kafka-reassign-partitions`."
+
+  # Every relay of an outbox reports the same numbers, so give each outbox a job of its own (see docs/outbox.md).
+  - name: outbox
+    rules:
+      - alert: OutboxUnreachable
+        expr: quorate_outbox_up == 0 or up{job=~"outbox.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down, or cannot read its outbox"
+          action: "Check the relay and its database. Events wait in the table until a relay publishes them."
+      - alert: OutboxDelayed
+        expr: max by (job) (quorate_outbox_oldest_pending_age_seconds) > 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "an event of {{ $labels.job }} has waited for {{ $value | humanizeDuration }}"
+          action: "No relay runs, or Kafka is down or too slow. A relay's log and /health give the reason."
+      - alert: OutboxEventsRefused
+        expr: max by (job) (quorate_outbox_refused_events) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Kafka has refused {{ $value }} events of {{ $labels.job }}, which block their keys"
+          action: "`quorate outbox status` shows the errors. Then retry or discard the events."

@@ -16,7 +16,17 @@ _LISTED_MAX: Final = 100
 
 
 class RefusedEvent(NamedTuple):
-    """An event that Kafka has refused. ``size`` is the payload's, in bytes, and ``age`` is in seconds."""
+    """An event that Kafka has refused.
+
+    Attributes:
+        id: The UUID that ``add`` has returned.
+        aggregate_type: The end of the topic's name.
+        aggregate_id: The record's key.
+        type: The event's type.
+        size: The payload's size, in bytes.
+        age: The seconds since the event was added.
+        error: The name and the text of Kafka's error.
+    """
 
     id: str
     aggregate_type: str

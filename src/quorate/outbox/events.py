@@ -44,7 +44,15 @@ def add(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID, ev
 async def add_async(
     connection: Any, aggregate_type: str, aggregate_id: str | int | UUID, event_type: str, payload: object
 ) -> UUID:
-    """Add an event on a connection of psycopg 3, asyncpg or aiomysql, or of SQLAlchemy's asyncio API. See ``add``."""
+    """Add an event with psycopg 3, asyncpg, aiomysql or SQLAlchemy's asyncio API. Otherwise it is like ``add``.
+
+    Args:
+        connection: The connection or session of the transaction.
+        aggregate_type: The end of the topic's name.
+        aggregate_id: The record's key.
+        event_type: The record's header ``type``.
+        payload: The record's value.
+    """
     return await connections.run_async(connection, _insertion(aggregate_type, aggregate_id, event_type, payload))
 
 

@@ -1,0 +1,128 @@
+"""The code blocks of docs/outbox.md run as they are, and its metrics are those of a real relay."""
+
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+import sqlalchemy
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from tests.support import snippets
+from tests.support.clusters import running_cluster
+from tests.support.databases import Postgres, why_no_postgres
+from tests.support.processes import ROOT, free_ports, wait_until
+
+from quorate import outbox
+
+pytestmark = pytest.mark.slow
+
+PAGE = "outbox.md"
+TIMEOUT_S = 120
+OBJECTS = """select tablename from pg_tables where tablename ~ '^quorate_'
+    union select proname from pg_proc where proname ~ '^quorate_' order by 1"""
+CREATED = [("quorate_inbox",), ("quorate_outbox",), ("quorate_outbox_lease",), ("quorate_outbox_notify",)]
+MIGRATE = """
+import sys, django, psycopg
+from django.conf import settings
+from django.core.management import call_command
+
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "HOST": "127.0.0.1"}
+settings.configure(INSTALLED_APPS=["shop"], DATABASES={"default": {**database, "PORT": sys.argv[1]}})
+django.setup()
+for target in "0001", "zero":
+    call_command("migrate", "shop", target, verbosity=0)
+    with django.db.connection.cursor() as cursor:
+        print(cursor.execute(sys.argv[2]).fetchall())
+"""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
+    if reason := why_no_postgres():
+        pytest.skip(reason)
+    with Postgres(tmp_path_factory.mktemp("guide") / "postgres") as running:
+        yield running
+
+
+def shell(script: str) -> None:
+    done = subprocess.run(["bash", "-eo", "pipefail", "-c", script], capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, done.stderr
+
+
+@contextmanager
+def background(*command: str) -> Iterator[None]:
+    with subprocess.Popen(command) as process:
+        try:
+            yield
+            assert process.poll() is None
+        finally:
+            process.kill()
+
+
+def test_the_quick_start_ships_each_order_once(server: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    url, topic, (port,) = f"postgresql://postgres@127.0.0.1:{server.port}/shop", "outbox.event.order", free_ports(1)
+    with psycopg.connect(server.conninfo, autocommit=True) as connection:
+        connection.execute("create database shop")
+    with running_cluster(kafka=1) as cluster, psycopg.connect(url, autocommit=True) as connection:
+        monkeypatch.setenv("DATABASE_URL", url)
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.kafka.hosts)
+        for program in server.program("psql"), sys.executable:
+            monkeypatch.setenv("PATH", os.path.dirname(program), prepend=os.pathsep)
+        shell(re.sub(r"(?m)^(pip|export) .*", "", snippets.snippet(PAGE, "pip install", "sh")))
+        snippets.run(PAGE, "outbox.add(")
+        with background("quorate", "outbox", "relay", "--http", f"127.0.0.1:{port}"):
+            (first,) = cluster.kafka.records(topic, at_least=1, timeout=TIMEOUT_S)
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+                exported = set(re.findall(r"(?m)^quorate_\w+", response.read().decode()))
+        assert (first.key, first.value, dict(first.headers)["type"]) == (b"17", b'{"item": "apples"}', b"created")
+        assert set(re.findall(r"(?m)^\| `(quorate_\w+)` \|", (snippets.DOCS / PAGE).read_text())) == exported
+        assert set(re.findall(r"quorate_outbox\w+", (ROOT / "deploy/prometheus/alerts.yml").read_text())) <= exported
+
+        cluster.kafka.produce(topic, first.value, key=first.key, headers=dict(first.headers))
+        with connection.transaction():
+            outbox.add(connection, "order", 18, "created", {"item": "pears"})
+        relay = snippets.run(PAGE, "outbox.Relay(", os=os, outbox=outbox)["relay"]
+        try:
+            wait_until(
+                lambda: not connection.execute("select 1 from quorate_outbox").fetchall(), TIMEOUT_S, "the relay"
+            )
+        finally:
+            relay.stop()
+        with background(sys.executable, "-c", snippets.snippet(PAGE, "inbox.record(")):
+            cluster.kafka.wait_for_group("shipping", topic, timeout=TIMEOUT_S)
+        assert connection.execute("select * from shipments order by id").fetchall() == [(17, "apples"), (18, "pears")]
+
+        refused = "insert into quorate_outbox (id, aggregatetype, aggregateid, type) values (%s, 'a', 'b', 'c')"
+        connection.execute(refused, (event_id := "00000000-0000-0000-0000-000000000001",))
+        status, retry, discard = snippets.snippet(PAGE, "outbox discard", "sh").splitlines()
+        shell(status)
+        for command in retry, discard.replace("ID", event_id):
+            connection.execute("update quorate_outbox set refused = true")
+            shell(command)
+            assert connection.execute("select 1 from quorate_outbox where refused").fetchall() == []
+
+
+def test_the_alembic_migration_and_its_reverse(server: Postgres) -> None:
+    migration = snippets.run(PAGE, "from alembic")
+    engine = sqlalchemy.create_engine(server.url, poolclass=sqlalchemy.NullPool)
+    with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
+        for step, expected in ("upgrade", CREATED), ("downgrade", []):
+            migration[step]()
+            assert [tuple(row) for row in connection.exec_driver_sql(OBJECTS)] == expected
+
+
+def test_the_django_migration_and_its_reverse(server: Postgres, tmp_path: Path) -> None:
+    folder = tmp_path / "shop/migrations"
+    folder.mkdir(parents=True)
+    (folder / "__init__.py").touch()
+    (folder / "0001_outbox.py").write_text(snippets.snippet(PAGE, "from django"))
+    command = [sys.executable, "-c", MIGRATE, str(server.port), OBJECTS]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.stdout == f"{CREATED}\n[]\n", done.stderr
