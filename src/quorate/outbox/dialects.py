@@ -28,6 +28,8 @@ class Dialect(NamedTuple):
     """A template for an insert that skips an existing key. It waits for a transaction that is inserting that key."""
     delete: str
     """A template for a delete by primary key. A scan of the table would wait for the rows of open transactions."""
+    negation: str
+    """A template for "not exists". PostgreSQL would plan a join, which stale statistics can make quadratic."""
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -78,6 +80,7 @@ end $$""",
     age="extract(epoch from statement_timestamp() - {})",
     insert_new="insert into {} on conflict do nothing returning 1",
     delete="delete from {0}",
+    negation="{} is not true",
 )
 
 MYSQL: Final = Dialect(
@@ -114,6 +117,7 @@ MYSQL: Final = Dialect(
     # With "on duplicate key", the count of rows would depend on a flag of the connection.
     insert_new="insert ignore into {}",
     delete="delete {0} from {0} force index (primary)",
+    negation="not {}",
 )
 
 DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL}

@@ -157,7 +157,8 @@ class Table:
         rows = self.query(
             "select sequence_number, id, aggregatetype, aggregateid, type, octet_length(payload), "
             f"case when octet_length(payload) <= {_SMALL_PAYLOAD} then payload end "
-            f"from quorate_outbox e where not {BLOCKED} order by sequence_number limit {BATCH_EVENTS}"
+            f"from quorate_outbox e where {self.dialect.negation.format(BLOCKED)} "
+            f"order by sequence_number limit {BATCH_EVENTS}"
         )
         events, total = [], 0
         for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
