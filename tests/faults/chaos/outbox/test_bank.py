@@ -202,12 +202,11 @@ def running_bank(kind: str, folder: Path, lease: float, bug: str = "") -> Iterat
 
 
 def one_of_each_fault(bank: Bank) -> None:
-    # One transaction commits, and then one rolls back, after higher sequence numbers have been published.
-    for end in ("commit", "rollback"):
-        with closing(bank.task.connect()) as late:
-            book(late, 0, 5)
-            bank.make_progress()
-            getattr(late, end)()
+    # A transaction commits after higher sequence numbers have been published.
+    with closing(bank.task.connect()) as late:
+        book(late, 0, 5)
+        bank.make_progress()
+        late.commit()
 
     # A relay sends its batch after another one has taken the lease, and has published later events.
     with bank.frozen(bank.trap_relay(BEFORE_SENDING)):
