@@ -18,7 +18,7 @@ validation:
   unrecognized_links: warn
   anchors: warn
 
-not_in_nav: /decisions/0*.md
+not_in_nav: /internals/decisions/0*.md
 
 markdown_extensions:
   - pymdownx.highlight
@@ -48,91 +48,96 @@ plugins:
 nav:
   - Home:
       - index.md
-      - getting-started.md
-      - compatibility.md
+      - tutorial.md
+      - reference/compatibility.md
   - Consistency:
       - consistency.md
       - consistency.zh-CN.md
   - Services:
-      - ZooKeeper: zookeeper.md
-      - ZooKeeper membership: zookeeper-membership.md
-      - Kafka: kafka.md
-      - Kafka configuration: kafka-configuration.md
-      - Kafka settings: kafka-settings.md
-      - Sentinel: sentinel.md
-      - Service registry: registry.md
-      - Consul agent: consul-agent.md
-      - Key-value store: kv.md
-      - Web console: console.md
+      - ZooKeeper: reference/zookeeper.md
+      - ZooKeeper membership: guides/zookeeper-membership.md
+      - Kafka: reference/kafka.md
+      - Kafka configuration: reference/kafka-configuration.md
+      - Kafka settings: reference/kafka-settings.md
+      - Sentinel: reference/sentinel.md
+      - Service registry: reference/registry.md
+      - Consul agent: reference/consul-agent.md
+      - Key-value store: reference/kv.md
+      - Web console: guides/console.md
   - Libraries:
-      - Clusters in tests: testing.md
-      - Finding consistency bugs: explore.md
-      - Lost responses: lost-responses.md
-      - ZooKeeper client: zookeeper-client.md
-      - Confirmed Redis writes: sentinel-writes.md
-      - Locks and fencing tokens: locks.md
-      - Choosing a mechanism: choosing.md
-      - Optimistic locking: optimistic.md
-      - Outbox and inbox: outbox.md
+      - Clusters in tests: testing/index.md
+      - testing/python.md
+      - testing/faults.md
+      - testing/recipes.md
+      - Finding consistency bugs: testing/explore.md
+      - Lost responses: testing/lost-responses.md
+      - ZooKeeper client: reference/zookeeper-client.md
+      - Confirmed Redis writes: guides/sentinel-writes.md
+      - Locks and fencing tokens: guides/locks.md
+      - Choosing a mechanism: guides/choosing.md
+      - Optimistic locking: guides/optimistic.md
+      - Outbox and inbox: guides/outbox.md
       - Transactions:
-          - Overview: transactions.md
-          - transactions/database-log.md
-          - transactions/kafka.md
-          - transactions/mysql.md
-          - transactions/sqlalchemy.md
-          - transactions/django.md
-          - transactions/fastapi.md
-          - transactions/kv.md
-          - transactions/zookeeper.md
-          - transactions/participants.md
-          - transactions/operating.md
-          - transactions/recovery.md
-          - transactions/limits.md
+          - Overview: guides/transactions/index.md
+          - guides/transactions/database-log.md
+          - guides/transactions/kafka.md
+          - guides/transactions/mysql.md
+          - guides/transactions/sqlalchemy.md
+          - guides/transactions/django.md
+          - guides/transactions/fastapi.md
+          - guides/transactions/kv.md
+          - guides/transactions/zookeeper.md
+          - guides/transactions/participants.md
+          - guides/transactions/operating.md
+          - guides/transactions/recovery.md
+          - guides/transactions/limits.md
   - Operations:
-      - operations.md
-      - capacity.md
-      - containers.md
-      - security.md
-      - formats.md
+      - guides/operations.md
+      - guides/command-line.md
+      - runbook.md
+      - guides/capacity.md
+      - guides/containers.md
+      - guides/security.md
+      - internals/formats.md
   - API reference:
-      - api/index.md
-      - api/testing.md
-      - api/fixtures.md
-      - api/kv.md
-      - api/registry.md
-      - api/zookeeper.md
-      - api/sentinel.md
-      - api/optimistic.md
-      - api/outbox.md
-      - api/transactions.md
+      - reference/api/index.md
+      - reference/api/testing.md
+      - reference/api/fixtures.md
+      - reference/api/kv.md
+      - reference/api/registry.md
+      - reference/api/zookeeper.md
+      - reference/api/sentinel.md
+      - reference/api/optimistic.md
+      - reference/api/outbox.md
+      - reference/api/transactions.md
   - Verification:
-      - Overview: verification.md
-      - verification/simulator.md
-      - verification/checkers.md
-      - verification/model-checking.md
-      - verification/real-processes.md
-      - verification/corruption-matrix.md
-      - verification/operator-matrix.md
-      - verification/planted-bugs.md
-      - verification/mutation-testing.md
-      - verification/bugs-found.md
+      - Overview: internals/verification.md
+      - internals/verification/simulator.md
+      - internals/verification/checkers.md
+      - internals/verification/model-checking.md
+      - internals/verification/real-processes.md
+      - internals/verification/corruption-matrix.md
+      - internals/verification/operator-matrix.md
+      - internals/verification/planted-bugs.md
+      - internals/verification/mutation-testing.md
+      - internals/verification/bugs-found.md
   - Benchmarks:
-      - Overview: benchmarks.md
-      - benchmarks/zookeeper.md
-      - benchmarks/kafka.md
-      - benchmarks/sentinel.md
-      - benchmarks/registry.md
-      - benchmarks/kv.md
-      - benchmarks/transactions.md
-      - benchmarks/growth.md
-      - benchmarks/cliffs.md
-      - benchmarks/tls.md
-      - benchmarks/up.md
-      - benchmarks/simulation.md
+      - Overview: internals/benchmarks.md
+      - internals/benchmarks/zookeeper.md
+      - internals/benchmarks/kafka.md
+      - internals/benchmarks/sentinel.md
+      - internals/benchmarks/registry.md
+      - internals/benchmarks/kv.md
+      - internals/benchmarks/transactions.md
+      - internals/benchmarks/growth.md
+      - internals/benchmarks/cliffs.md
+      - internals/benchmarks/tls.md
+      - internals/benchmarks/up.md
+      - internals/benchmarks/simulation.md
   - Project:
-      - architecture.md
-      - glossary.md
-      - Decisions: decisions/index.md
-      - dependencies.md
+      - internals/architecture.md
+      - reference/glossary.md
+      - Decisions: internals/decisions/index.md
+      - internals/dependencies.md
       - Contributing: repository/CONTRIBUTING.md
       - Changelog: repository/CHANGELOG.md

@@ -1,6 +1,7 @@
 """Lists the dependencies, and adds compiled code to the package. All other build settings are in pyproject.toml.
 
-QUORATE_BUILD selects the build: default (also if it is unset), full or interpreted. See docs/operations.md#builds.
+QUORATE_BUILD selects the build: default (also if it is unset), full or interpreted. See
+docs/guides/operations.md#builds.
 """
 
 import os
@@ -14,7 +15,7 @@ from pathlib import Path
 from setuptools import Distribution, setup
 from setuptools.command.build_py import build_py
 
-# docs/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
+# docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
 DEPENDENCIES = [
     "cramjam>=2.15",
     "dnspython>=2.7",

@@ -1,4 +1,4 @@
-"""Benchmarks of Quorate beside the originals. ``python -m benchmarks`` runs all that docs/benchmarks.md publishes."""
+"""Benchmarks of Quorate beside the originals. ``python -m benchmarks`` runs all that benchmarks.md publishes."""
 
 import os
 

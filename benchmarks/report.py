@@ -1,4 +1,4 @@
-"""Shared reporting: describes the machine, and writes tables and plots to the pages in docs/benchmarks/."""
+"""Shared reporting: describes the machine, and writes tables and plots to the pages in docs/internals/benchmarks/."""
 
 import argparse
 import os
@@ -48,7 +48,9 @@ def machine(*programs: str) -> str:
 
 def parse(parser: argparse.ArgumentParser, *, plots: bool = True) -> argparse.Namespace:
     """Add ``--write`` and parse the command line. Fail before measuring if ``plots`` could not be drawn."""
-    parser.add_argument("--write", action="store_true", help="write the results to the page in docs/benchmarks/")
+    parser.add_argument(
+        "--write", action="store_true", help="write the results to the page in docs/internals/benchmarks/"
+    )
     arguments = parser.parse_args()
     if plots and arguments.write and find_spec("matplotlib") is None:
         parser.error("--write needs matplotlib for its plots: run `make bench-deps`")
@@ -67,7 +69,7 @@ def write(section: str, text: str, plot: Plot | None = None) -> None:
     if plot is not None and plot.points:
         image = f"images/benchmark-{section.replace(' ', '-')}.svg"
         _draw(plot, DOCS / image)
-        text = f"![{plot.y} over {plot.x}](../{image})\n\n{text}"
+        text = f"![{plot.y} over {plot.x}](../../{image})\n\n{text}"
     replace_section(pages[0], section, text)
 
 

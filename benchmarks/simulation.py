@@ -1,4 +1,4 @@
-"""Measure the throughput of ``python -m lab simulate``. ``--write`` updates docs/benchmarks/simulation.md."""
+"""Measure the throughput of ``python -m lab simulate``. ``--write`` updates docs/internals/benchmarks/simulation.md."""
 
 import argparse
 import subprocess

@@ -1,4 +1,4 @@
-"""Regenerate the summary of docs/benchmarks.md, and the tables of both READMEs, from the pages in docs/benchmarks/.
+"""Regenerate the summary of docs/internals/benchmarks.md, and the tables of both READMEs, from the other pages.
 
 Run ``python -m benchmarks.summary`` after a benchmark's ``--write``. It measures nothing. A row that is missing from
 its page is left out, and makes the exit status 1.
@@ -48,7 +48,7 @@ class Row(NamedTuple):
 
 def cells(section: str, row: str, after: str = "") -> list[str]:
     """Return the remaining cells of the section's first table row that starts with ``row`` and follows ``after``."""
-    path = report.DOCS / "benchmarks" / f"{section.split()[0]}.md"
+    path = report.DOCS / "internals/benchmarks" / f"{section.split()[0]}.md"
     text = path.read_text().partition(f"<!-- {section}: begin -->")[2].partition(f"<!-- {section}: end -->")[0]
     match = re.search(rf"{re.escape(after)}(?s:.*?)^\| {re.escape(row)} \|(.*)\|$", text, re.MULTILINE)
     if match is None:
@@ -308,8 +308,8 @@ def main() -> int:
         if rows := [Row(label, result) for label, source in sources.items() if (result := read(source))]:
             summary[service] = rows
     draw(summary)
-    text = f"{table(summary)}\n\n![Quorate relative to the original, for each row of the table]({IMAGE})"
-    report.replace_section(report.DOCS / "benchmarks.md", "summary", text)
+    text = f"{table(summary)}\n\n![Quorate relative to the original, for each row of the table](../{IMAGE})"
+    report.replace_section(report.DOCS / "internals/benchmarks.md", "summary", text)
     shown = [(labels, _figures(result, unit)) for source, unit, labels in README_ROWS if (result := read(source))]
     for language, (name, head) in enumerate(READMES.items()):
         lines = [head, "| --- | ---: | ---: | ---: |", *(f"| {labels[language]} | {row} |" for labels, row in shown)]

@@ -3,7 +3,7 @@
 Usage: python scripts/compile.py default|full [PACKAGE]
 
 The result goes into the folder of the package, by default src/quorate, where ``quorate.builds`` finds it. The default
-build is optional: if it cannot be compiled, this script says why and succeeds. docs/decisions/0026 has the reasons.
+build is optional: if it cannot be compiled, this script says why and succeeds. Decision 26 has the reasons.
 """
 
 import ast

@@ -14,7 +14,7 @@ from pathlib import Path
 
 PACKAGE = Path("src/quorate")
 LAB = Path("lab")
-API_REFERENCE = Path("docs/api")
+API_REFERENCE = Path("docs/reference/api")
 DIRECTIVE = re.compile(r"^::: (\S+)((?:\n +.*)*)", re.MULTILINE)
 """Matches a directive of mkdocstrings: a dotted name, and its options."""
 MODULES_MAX = 25

@@ -1,4 +1,4 @@
-"""Generates docs/kafka-settings.md from the tables that the warnings use, in ``quorate.kafka.config``.
+"""Generates docs/reference/kafka-settings.md from the tables that the warnings use, in ``quorate.kafka.config``.
 
 Usage: python scripts/kafka_settings.py
 """
@@ -15,7 +15,7 @@ from quorate.kafka.config.dynamic import needs_restart
 from quorate.kafka.config.groups import group
 from quorate.kafka.config.supported import NO_EFFECT, SUPPORTED_SETTINGS, has_effect, why_no_effect
 
-PAGE = Path(__file__).parents[1] / "docs" / "kafka-settings.md"
+PAGE = Path(__file__).parents[1] / "docs/reference/kafka-settings.md"
 
 NOTES = {
     "broker.session.timeout.ms": (

@@ -3,7 +3,7 @@
     python -m benchmarks.growth zookeeper kv
     python -m benchmarks.growth kafka --data groups ACLs --quick
 
-``--write`` updates the section of each service in docs/benchmarks/growth.md.
+``--write`` updates the section of each service in docs/internals/benchmarks/growth.md.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""What one core sustains, for docs/capacity.md. A rate per CPU-second of all brokers is the rate per busy core."""
+"""What one core sustains, for capacity.md. A rate per CPU-second of all brokers is the rate per busy core."""
 
 import time
 from collections.abc import Iterator

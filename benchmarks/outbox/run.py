@@ -4,7 +4,7 @@ All modes use the same PostgreSQL server, Apache Kafka broker and read_committed
 the run searches for Debezium's fastest settings. Then each round gives every mode a turn, in random order. The run
 fails unless rows and events match one to one. At the end, it measures the relay alone, when idle and with a backlog.
 
-The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/benchmarks/transactions.md.
+The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/internals/benchmarks/transactions.md.
 """
 
 import argparse
@@ -74,7 +74,9 @@ def main() -> int:
     parser.add_argument(
         "--quick", action="store_true", help="one round, one second, cold JVMs and no search for settings"
     )
-    parser.add_argument("--write", action="store_true", help="write the results to the page in docs/benchmarks/")
+    parser.add_argument(
+        "--write", action="store_true", help="write the results to the page in docs/internals/benchmarks/"
+    )
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.warm_up = 1, 1.0, 4.0

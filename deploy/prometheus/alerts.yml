@@ -1,5 +1,5 @@
 # Alerts on the metrics that Quorate's servers export at /metrics. The jobs in prometheus.yml must be named zookeeper,
-# kv, sentinel and kafka (see docs/operations.md).
+# kv, sentinel and kafka (see docs/guides/operations.md).
 # alerts-test.yml tests when the alerts fire: promtool test rules alerts-test.yml
 
 groups:
@@ -128,7 +128,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the master {{ $labels.master }} would not be replaced if it failed"
-          action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See 'Health checks' in docs/sentinel.md."
+          action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See 'Health checks' in docs/reference/sentinel.md."
       - alert: RedisServerDown
         expr: min by (job, master) (quorate_sentinel_master_servers_down) > 0
         for: 2m
@@ -205,7 +205,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} damaged replicas that no other broker has repaired"
-          action: "Its log names the files. Start the other replicas' brokers, or see 'Damaged files' in docs/kafka.md."
+          action: "Its log names the files. Start the other replicas' brokers, or see 'Damaged files' in docs/reference/kafka.md."
       - alert: BrokerBusy
         expr: kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent < 0.2
         for: 10m
@@ -214,7 +214,7 @@ groups:
           summary: "{{ $labels.instance }} is idle only {{ $value | humanizePercentage }} of the time"
           action: "Requests will soon queue. Add brokers, or move partitions away with `kafka-reassign-partitions`."
 
-  # Every relay of an outbox reports the same numbers, so give each outbox a job of its own (see docs/outbox.md).
+  # Every relay of an outbox reports the same numbers, so give each outbox a job of its own (see docs/guides/outbox.md).
   - name: outbox
     rules:
       - alert: OutboxUnreachable

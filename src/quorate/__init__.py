@@ -6,7 +6,7 @@ adds a Multi-Paxos key-value store and two-phase commit.
 The protocol code does no I/O. It gets time, connections and files through ``common.environment`` and ``common.disk``,
 which ``runtime`` implements for production and the repository's ``lab`` for deterministic tests.
 
-A package imports only the packages listed below it (see docs/architecture.md)::
+A package imports only the packages listed below it (see docs/internals/architecture.md)::
 
     cli                     argument parsing and output
     demos, fixtures         ``quorate demo``; pytest fixtures

@@ -1,4 +1,4 @@
-"""The choice between compiled code and the sources (docs/decisions/0026).
+"""The choice between compiled code and the sources (decision 26).
 
 ``scripts/compile.py`` puts compiled modules into ``_compiled``, where Python itself never looks. A build's manifest
 lists these modules, and the hash of every source file that they depend on. A process uses the fastest build whose

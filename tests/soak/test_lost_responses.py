@@ -1,6 +1,6 @@
 """What real clients do when a response is lost. The programs in lost_responses/ are ordinary tests.
 
-Each row of docs/lost-responses.md names one of them, and is measured again on the original server.
+Each row of docs/testing/lost-responses.md names one of them, and is measured again on the original server.
 """
 
 import os
@@ -29,7 +29,7 @@ from quorate.testing.supervisor_process import SupervisorProcess
 pytestmark = pytest.mark.soak
 
 PROGRAMS = Path(__file__).with_name("lost_responses")
-PAGE = (ROOT / "docs" / "lost-responses.md").read_text()
+PAGE = (ROOT / "docs" / "testing/lost-responses.md").read_text()
 ROWS = re.findall(
     r"^\| .* \| `(\w+) (\w+)(?: (\w+)=(\S+))?` \| (.*) \| \[(\w+)\]\(\S+\.(\w+)\) \|$", PAGE, re.MULTILINE
 )

@@ -1,6 +1,6 @@
 """The last phase of some runs: a quorum starts on empty or old volumes while one member with the real log is down.
 
-Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (docs/decisions/0045):
+Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (decision 45):
 
 - A quorum that needs an empty member beside others elects no leader.
 - A quorum that has made a second history stops when the intact member returns.

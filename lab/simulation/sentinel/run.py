@@ -175,7 +175,7 @@ class Run(run.Run[World]):
         return int(50 * MILLISECOND + 60 * self.options["delay"] + 20 * self.options["disk_latency"])
 
     def _restart_in_turn(self) -> None:
-        """Restart all servers as docs/sentinel.md says. No operator helps, and no confirmed write may be lost.
+        """Restart all servers as sentinel.md says. No operator helps, and no confirmed write may be lost.
 
         A server with a snapshot is restarted as soon as the previous one responds. Others wait until it is attached.
         """

@@ -70,7 +70,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--security",
         metavar="FILE",
-        help="a TOML file that makes services require passwords, tokens or TLS (see docs/security.md)",
+        help="a TOML file that makes services require passwords, tokens or TLS (see docs/guides/security.md)",
     )
     parser.add_argument(
         "--port",

@@ -1,4 +1,4 @@
-"""The verdict on a cluster, from the evidence of its members (docs/decisions/0051, rule 5). It does no I/O."""
+"""The verdict on a cluster, from the evidence of its members (decision 51, rule 5). It does no I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""A small file beside a log that records how far the log was durable (docs/decisions/0036).
+"""A small file beside a log that records how far the log was durable (decision 36).
 
 A log cannot prove its own length: a truncated file, a deleted newest file and an old copy all look like a shorter
 log. The superblock holds a lower bound of the durable end. It is written only after the log's fsync, so no crash can

@@ -1,4 +1,4 @@
-"""The identity and the history of a replicated log, as the list of its terms (docs/decisions/0045).
+"""The identity and the history of a replicated log, as the list of its terms (decision 45).
 
 A *term* is the part of a log that one leader wrote. The leader gives it a random id. So two logs that have the same
 term at an index are equal up to that index, as in Raft's log matching property. That stays true when members lose

@@ -1,4 +1,4 @@
-"""The epoch and lag of members. Each service defines them differently: see docs/console.md."""
+"""The epoch and lag of members. Each service defines them differently: see docs/guides/console.md."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,1 +1,1 @@
-"""The search for consistency bugs: a passing test runs again with one fault at each request (docs/explore.md)."""
+"""The search for consistency bugs: a passing test runs again with one fault at each request (explore.md)."""

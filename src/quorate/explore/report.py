@@ -28,7 +28,7 @@ _EFFECTS: Final = {
 
 
 def recipes(fault: Fault) -> list[str]:
-    """Return the headings of the recipes in docs/testing.md for the bugs that this fault usually exposes."""
+    """Return the headings of the recipes in docs/testing/recipes.md for the bugs that this fault usually exposes."""
     kind, (service, operation, _) = fault.kind, fault.target
     if operation.endswith("OffsetCommit"):
         return ["An offset committed before the work" if kind is Kind.KILL_AFTER else "A record processed twice"]
@@ -81,7 +81,9 @@ def _finding(result: Result, finding: Finding, fixtures: Mapping[str, str] | Non
         "Requests": "\n".join(f"{'>' if index == position else ' '} {request}" for index, request in around),
         "Replay": text.python if fixtures else text.command,
         "Also by": "\n".join(str(other.fault) for other in finding.others),
-        "Fix": "\n".join(f"{title}: docs/testing.md#{title.lower().replace(' ', '-')}" for title in recipes(fault)),
+        "Fix": "\n".join(
+            f"{title}: docs/testing/recipes.md#{title.lower().replace(' ', '-')}" for title in recipes(fault)
+        ),
     }
     rows = [f"  {name:10}{indent(value, ' ' * 12)[12:]}" for name, value in fields.items() if value]
     return "\n".join([f"WRONG OUTCOME: {fault}", *rows])

@@ -1,4 +1,4 @@
-"""Faults per request, and the log of requests (docs/testing.md).
+"""Faults per request, and the log of requests (docs/testing/faults.md).
 
 ``rule_book`` keeps the rules in the supervisor. An ``interceptor`` applies them to one connection, and writes the
 ``request_log``. It sees the bytes through an ``adapter``, of which ``protocols`` has one for each service.

@@ -1,4 +1,4 @@
-"""The rules that inject faults into single requests, as a member applies them (docs/testing.md).
+"""The rules that inject faults into single requests, as a member applies them (docs/testing/faults.md).
 
 A rule counts its matches over all members. Each match appends one byte to the rule's file, in the supervisor's private
 directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash. A second

@@ -1,4 +1,4 @@
-"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB, and any Kafka. See docs/outbox.md.
+"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB, and any Kafka. See docs/guides/outbox.md.
 
 Example::
 

@@ -1,4 +1,4 @@
-"""The conversion of running servers to strict mode, and the addition of a replica, as docs/sentinel.md describes."""
+"""The conversion of running servers to strict mode, and the addition of a replica, as sentinel.md describes."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A rolling replacement of redis-sentinel by Quorate on the same files, and back, as docs/sentinel.md describes it."""
+"""A rolling replacement of redis-sentinel by Quorate on the same files, and back, as sentinel.md describes it."""
 
 from pathlib import Path
 

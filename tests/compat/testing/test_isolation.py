@@ -393,7 +393,8 @@ def test_failed_tests(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(10 * TIMEOUT_S)
 def test_documented_examples_with_xdist(tmp_path: Path) -> None:
-    examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL)
+    pages = "".join(page.read_text() for page in sorted((ROOT / "docs/testing").glob("*.md")))
+    examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", pages, re.DOTALL)
     for name, code in examples:
         (tmp_path / name).write_text(code)
     code = "".join(code for _, code in examples)

@@ -43,7 +43,7 @@ def insert(shop: Shop, item: str) -> Any:
 def test_first_documentation_example(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shop.file.parent)
     shop.sql(f"alter table {shop.name} add amount int")
-    program = snippets.snippet("transactions/kafka.md", "with Coordinator(").replace("orders", shop.name)
+    program = snippets.snippet("guides/transactions/kafka.md", "with Coordinator(").replace("orders", shop.name)
     program = program.replace("host=db1 dbname=shop user=app", shop.postgres.conninfo)
     program = program.replace("kafka1:9092,kafka2:9092", shop.cluster.bootstrap)
     exec(program.replace("transaction()", f"transaction({TIMEOUT_S})"), {})
@@ -60,7 +60,7 @@ def test_documentation_examples_with_sessions(shop: Shop, coordinator: Coordinat
 
     names = {"Session": Session, "Order": Order, "engine": engine, "coordinator": coordinator, "events": "events"}
     for mark in ("tx.enlist(session)", "coordinator.enlist(session"):
-        exec(snippets.snippet("transactions/kafka.md", mark).replace('"orders"', repr(shop.name)), names)
+        exec(snippets.snippet("guides/transactions/kafka.md", mark).replace('"orders"', repr(shop.name)), names)
     assert shop.rows() == shop.events() == ["apples", "pears"]
 
 

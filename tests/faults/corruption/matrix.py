@@ -1,4 +1,4 @@
-"""The procedure for one cell of the corruption matrix (docs/verification/corruption-matrix.md), for any replicated
+"""The procedure for one cell of the corruption matrix (corruption-matrix.md), for any replicated
 service.
 
 Each service prepares the folders of three stopped replicas once. The last acknowledged writes are only on ``DAMAGED``

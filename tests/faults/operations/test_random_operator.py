@@ -1,4 +1,4 @@
-"""The random operator with real processes (docs/verification/operator-matrix.md).
+"""The random operator with real processes (docs/internals/verification/operator-matrix.md).
 
 To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """

@@ -1,4 +1,4 @@
-"""The code blocks of docs/outbox.md run as they are, and its metrics are those of a real relay."""
+"""The code blocks of docs/guides/outbox.md run as they are, and its metrics are those of a real relay."""
 
 import os
 import re
@@ -23,7 +23,7 @@ from quorate import outbox
 
 pytestmark = pytest.mark.slow
 
-PAGE = "outbox.md"
+PAGE = "guides/outbox.md"
 TIMEOUT_S = 120
 OBJECTS = """select tablename from pg_tables where tablename ~ '^quorate_'
     union select proname from pg_proc where proname ~ '^quorate_' order by 1"""

@@ -17,7 +17,7 @@ from quorate.demos import MECHANISMS
 from quorate.testing import Cluster
 
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
-GETTING_STARTED = ROOT / "docs/getting-started.md"
+GETTING_STARTED = ROOT / "docs/tutorial.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 TIMEOUT_S = 60
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
@@ -85,7 +85,7 @@ def test_the_commands_run_twice(up: Up) -> None:
 
 
 def test_fenced_lock_example_output(up: Up) -> None:
-    text = (ROOT / "docs/locks.md").read_text()
+    text = (ROOT / "docs/guides/locks.md").read_text()
     code = text.partition("```python\n")[2].partition("```")[0].replace(ADDRESSES, up.addresses)
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.stdout == indented_after(text, "It prints\n"), done.stderr
@@ -124,7 +124,7 @@ def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
 
 
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
-    text = (ROOT / "docs/operations.md").read_text()
+    text = (ROOT / "docs/guides/operations.md").read_text()
     shown = indented_after(text, "It prints\n")
     example = text.partition("```sh\n")[2].partition("```")[0].replace("2181", str(free_ports(1)[0]))
     path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
@@ -144,7 +144,7 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_first_example_of_kafka() -> None:
-    example = (ROOT / "docs/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
+    example = (ROOT / "docs/reference/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
     with Cluster(kafka=1) as cluster:
         code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
         code = code.replace("poll(10)", f"poll({2 * TIMEOUT_S})")  # for a busy machine

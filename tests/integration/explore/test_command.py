@@ -66,7 +66,7 @@ def test_a_bug_is_found_and_its_rule_repeats_it(tmp_path: Path) -> None:
     assert done.returncode == 1, done
     assert "WRONG OUTCOME: lost response at redis INCRBY key=shop:points:alice #1\n" in done.stdout
     assert "AssertionError: 70" in done.stdout
-    assert "docs/testing.md#an-update-applied-twice" in done.stdout
+    assert "docs/testing/recipes.md#an-update-applied-twice" in done.stdout
     assert ElementTree.parse(xml).find("*/*/failure") is not None
     (rule,) = re.findall(r"Replay +(quorate .*)", done.stdout)
     script = ("sh", "-c", f'"$0" -m {rule} && "$0" "$1"', sys.executable, str(program))

@@ -1,4 +1,4 @@
-"""A broker deletes data only on evidence (see docs/kafka.md). These tests use real processes and confluent-kafka."""
+"""A broker deletes data only on evidence (see kafka.md). These tests use real processes and confluent-kafka."""
 
 import re
 import time

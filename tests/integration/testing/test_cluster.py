@@ -382,7 +382,7 @@ def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
 
 
 def test_the_first_example_of_the_docs() -> None:
-    example = (ROOT / "docs/testing.md").read_text().partition("```python\n")[2].partition("```")[0]
+    example = (ROOT / "docs/testing/index.md").read_text().partition("```python\n")[2].partition("```")[0]
     done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     assert done.stdout == "True\n"
@@ -454,7 +454,9 @@ def test_invalid_usage() -> None:
 def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_nodes = 3\n")
     # The documented pytest example, and a test that fails.
-    example = (ROOT / "docs/testing.md").read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0]
+    example = (
+        (ROOT / "docs/testing/python.md").read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0]
+    )
     (tmp_path / "test_orders.py").write_text(example)
     (tmp_path / "test_it.py").write_text(
         "def test_it(zookeeper, kv):\n"

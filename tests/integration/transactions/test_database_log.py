@@ -478,7 +478,7 @@ def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> No
     ]
 
 
-@pytest.mark.parametrize("page", ["../README.md", "transactions.md"])
+@pytest.mark.parametrize("page", ["../README.md", "guides/transactions/index.md"])
 def test_the_documented_example(bank: Bank, page: str, capsys: pytest.CaptureFixture[str]) -> None:
     bank.pg_run("drop table if exists orders; create table orders (item text, amount int)")
     bank.my_run("drop table if exists stock")

@@ -20,7 +20,7 @@ def test_the_example_commits_in_both_databases_and_the_store(bank: Bank) -> None
     bank.my_run("insert into stock values ('apples', 10)")
     with Cluster(kv=1) as cluster:
         program = (
-            snippets.snippet("getting-started.md", "Coordinator(")
+            snippets.snippet("tutorial.md", "Coordinator(")
             .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
             .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
             .replace("127.0.0.1:31141,127.0.0.1:31142,127.0.0.1:31143", cluster.kv.hosts)

@@ -27,7 +27,12 @@ def test_notify_after_commit(bank: Bank, decisions: Path) -> None:
     ):
         listener.execute("listen orders")
         snippets.run(
-            "transactions.md", "notify orders", coordinator=coordinator, orders=orders, stock=stock, listeners=listeners
+            "guides/transactions/index.md",
+            "notify orders",
+            coordinator=coordinator,
+            orders=orders,
+            stock=stock,
+            listeners=listeners,
         )
         assert [notification.payload for notification in listener.notifies(timeout=30, stop_after=1)] == ["pears"]
     assert bank.my_run("select amount from stock") == [(8,)]

@@ -1,7 +1,8 @@
 """Delete statements and conditions of the code that keeps a safety promise, and list those that no test notices.
 
 The tests run once to show which of them reach each mutant. Each mutant then runs against those tests, the cheapest
-first. All of this uses an instrumented copy of the package. docs/verification/mutation-testing.md has the method.
+first. All of this uses an instrumented copy of the package. docs/internals/verification/mutation-testing.md has the
+method.
 """
 
 import argparse

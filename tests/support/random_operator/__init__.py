@@ -1,4 +1,4 @@
-"""The random operator (docs/verification/operator-matrix.md).
+"""The random operator (docs/internals/verification/operator-matrix.md).
 
 ::
 

@@ -198,7 +198,7 @@ def expand_braces(pattern: str) -> Iterator[str]:
 
 
 def test_documentation_lists_every_key_under_its_policy() -> None:
-    page = (Path(__file__).parents[3] / "docs/consul-agent.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/consul-agent.md").read_text()
 
     def patterns(title: str) -> list[str]:
         section = page.partition(f"### {title}\n")[2].partition("\n#")[0]

@@ -196,7 +196,9 @@ def test_a_test_behind_a_launcher_is_killed_only_once() -> None:
 
 
 def test_each_recipe_exists() -> None:
-    headings = re.findall(r"^### (.*)", (Path(__file__).parents[3] / "docs/testing.md").read_text(), re.MULTILINE)
+    headings = re.findall(
+        r"^## (.*)", (Path(__file__).parents[3] / "docs/testing/recipes.md").read_text(), re.MULTILINE
+    )
     kafka = [Target("kafka", operation, ()) for operation in ("Produce", "OffsetCommit", "EndTxn")]
     for target in (*kafka, Target("zookeeper", "create", ()), Target("redis", "SET", ())):
         for kind in Kind:

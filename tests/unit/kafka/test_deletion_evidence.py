@@ -1,4 +1,4 @@
-"""Tests that a broker deletes data only with evidence that it should (docs/kafka.md), on whole nodes in virtual
+"""Tests that a broker deletes data only with evidence that it should (kafka.md), on whole nodes in virtual
 time.
 """
 

@@ -1,4 +1,4 @@
-"""``quorate explore``: searches a test for consistency bugs, with one fault in each run (docs/explore.md).
+"""``quorate explore``: searches a test for consistency bugs, with one fault in each run (docs/testing/explore.md).
 
 The exit status is 1 only for a wrong outcome. It is 3 if the test cannot be searched, and otherwise as for ``run``.
 """

@@ -1,4 +1,4 @@
-"""The rules that give a member its vote (docs/decisions/0051).
+"""The rules that give a member its vote (decision 51).
 
 A vote belongs to a journal, not to a sid, because a member with a new journal has forgotten what it promised and
 accepted. So each journal has a random id. The configuration records it, and a member announces it on each connection.

@@ -98,7 +98,7 @@ def _control_writer(sources: Sources, form: Query) -> None:
 
 
 async def api(sources: Sources, request: Request, query: Query) -> Response:
-    """Serve the rules and the request log as JSON (docs/testing.md). A rule that never fired gives status 409."""
+    """Serve the rules and the request log as JSON (faults.md). A rule that never fired gives status 409."""
     try:
         if query.path == "faults/wait":
             await _wait(sources, query)

@@ -1,7 +1,7 @@
 """Every key of Consul's configuration, with its type and what Quorate does with it.
 
 A key is carried out, or causes a warning because it has no effect, or is refused because ignoring it would be unsafe.
-Any other key is an error, as in Consul. docs/consul-agent.md lists the same policies.
+Any other key is an error, as in Consul. docs/reference/consul-agent.md lists the same policies.
 
 Source: Consul's documentation ("Agent configuration"), for version 1.8.7 and the common keys of later versions.
 """

@@ -1,4 +1,4 @@
-"""Adds and removes servers, one at a time (docs/decisions/0038).
+"""Adds and removes servers, one at a time (decision 38).
 
 The store's Paxos log decides the member list. Each server keeps a copy, with which it finds the others after a restart.
 """

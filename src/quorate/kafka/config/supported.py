@@ -1,7 +1,7 @@
 """The Kafka settings that Quorate supports, and why the others have no effect.
 
-The warnings and ``docs/kafka-settings.md`` are both made from these tables. ``security`` lists the supported TLS and
-SASL settings, and ``unsafe`` the refused settings.
+The warnings and ``docs/reference/kafka-settings.md`` are both made from these tables. ``security`` lists the supported
+TLS and SASL settings, and ``unsafe`` the refused settings.
 """
 
 from fnmatch import fnmatchcase

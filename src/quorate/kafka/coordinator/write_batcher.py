@@ -2,7 +2,7 @@
 
 These writes are spread over many partitions, so few of them share a batch. But all writes of one turn of the event loop
 share a replication round. A busy broker therefore delays them briefly, by the policy of ``consensus.batching``
-(docs/decisions/0032). The policy counts clients instead of writes, so a single transaction never waits.
+(decision 32). The policy counts clients instead of writes, so a single transaction never waits.
 
 An action is delayed together with its checks, as if its request had arrived later.
 """

@@ -1,8 +1,8 @@
 """The manifest of a partition's directory: a checksummed record of what the other files must contain.
 
 Kafka's formats cannot show that a segment is missing, shortened or replaced by an old copy, and its indexes and
-checkpoints have no checksums. The manifest adds that evidence, and it moves with the directory. docs/formats.md
-describes the file.
+checkpoints have no checksums. The manifest adds that evidence, and it moves with the directory.
+docs/internals/formats.md describes the file.
 """
 
 import json

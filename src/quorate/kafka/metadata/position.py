@@ -1,4 +1,4 @@
-"""A broker's position in the history of the metadata log (docs/decisions/0045).
+"""A broker's position in the history of the metadata log (decision 45).
 
 A broker keeps its position in memory and in each log directory, and sends all of them with each registration, heartbeat
 and request for metadata. A controller serves only a broker whose positions are all in its own history.

@@ -1,4 +1,4 @@
-"""The upper bound on offsets received from other brokers (docs/decisions/0025).
+"""The upper bound on offsets received from other brokers (decision 25).
 
 A log that accepted an offset near the maximum could not append any more records. The bound leaves half of all offsets
 free. It grows with the clock, so that a log that a faulty peer has pushed to the bound can continue from there. It is

@@ -1,4 +1,4 @@
-"""Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json`` (docs/decisions/0038).
+"""Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json`` (decision 38).
 
 The listed servers wait for one another without a store. The one with the best log writes it as the snapshot of a new
 cluster, and ``server_membership`` makes the others join that. No old file changes, so a crash only repeats these steps.

@@ -1,4 +1,4 @@
-"""The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting (docs/decisions/0050).
+"""The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting (decision 50).
 
 ``/quorate-kafka`` names the broker and its cluster, also while it is stopped. Its process holds the ephemeral
 ``/quorate-kafka/lock``. That znode outlives a crash, so it does not prove that the holder runs. Another process of the

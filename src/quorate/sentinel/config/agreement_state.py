@@ -1,4 +1,4 @@
-"""A sentinel's Paxos state for one strict master, as the ``sentinel agreement`` line holds it (docs/formats.md)."""
+"""A sentinel's Paxos state for one strict master, as the ``sentinel agreement`` line holds it (formats.md)."""
 
 import struct
 from binascii import a2b_base64, b2a_base64, crc32

@@ -1,4 +1,4 @@
-"""The upper bound on epochs received from other sentinels (docs/decisions/0025).
+"""The upper bound on epochs received from other sentinels (decision 25).
 
 Epochs only grow, and every sentinel saves the highest one. A fixed limit would leave no room for an election after an
 epoch at the limit. The bound therefore follows the clock, and grows faster than legitimate epochs do.
@@ -46,7 +46,7 @@ class Epochs:
             self._warned_at[kind] = now
             log.warning(
                 "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in "
-                "docs/sentinel.md)",
+                "docs/reference/sentinel.md)",
                 epoch,
                 kind,
                 source,

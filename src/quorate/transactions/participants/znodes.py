@@ -1,7 +1,7 @@
 """Znodes in a transaction, on the ensemble (Apache's or Quorate's) that holds the decision log.
 
 ZooKeeper has no prepare phase. So its operations are attached to the decision: one multi validates the reads, applies
-the writes and records the decision. See docs/decisions/0012-znode-writes-commit-with-the-decision.md, which also
+the writes and records the decision. See decision 12, which also
 explains why lists of children and sequential and ephemeral znodes are not supported.
 """
 

@@ -1,4 +1,4 @@
-"""The identity and the history of a decision log, as the enrollments of its coordinators (docs/decisions/0045).
+"""The identity and the history of a decision log, as the enrollments of its coordinators (decision 45).
 
 Presumed abort concludes from a missing record that a transaction was never committed. That is wrong if the log is
 another one, an empty one, or an old copy. So each coordinator process draws a random *enrollment*, which its

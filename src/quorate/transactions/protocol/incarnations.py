@@ -1,4 +1,4 @@
-"""Keeps recovery honest when a participant's server fails over or is restored (docs/decisions/0046).
+"""Keeps recovery honest when a participant's server fails over or is restored (decision 46).
 
 Such a server may lack branches that it has committed, or list them as prepared again. It then has another
 *incarnation*. One register of the log has the last incarnation of each participant that reports one.

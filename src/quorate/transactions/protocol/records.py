@@ -1,7 +1,7 @@
 """The decision record of a transaction, which is written once by compare-and-set.
 
 It is versioned JSON, so that the log's own tools can read it (``zkCli.sh get``, ``quorate kv get``). See
-docs/formats.md.
+docs/internals/formats.md.
 """
 
 import json

@@ -2,7 +2,7 @@
 
 The Authorization header is ``digest user:password``, ``ip`` or ``x509``, and that identity needs every permission on
 ``/``. Names, parameters and status codes are Apache's. Unlike there, every failure has a message in ``error``, a
-streamed snapshot is never fuzzy, and a restore is atomic and durable (docs/zookeeper.md).
+streamed snapshot is never fuzzy, and a restore is atomic and durable (docs/reference/zookeeper.md).
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The file in which a member keeps the member list with which it last served (docs/decisions/0043).
+"""The file in which a member keeps the member list with which it last served (decision 43).
 
     "QUORLIST", u32 CRC-32 of the rest, u64 current epoch, the text of the configuration (none for a standalone server)
 

@@ -1,4 +1,4 @@
-"""Keeps two histories of an ensemble apart (docs/decisions/0045).
+"""Keeps two histories of an ensemble apart (decision 45).
 
 An index is a zxid, and each epoch is a term. A term begins right after the last zxid that its leader had inherited, so
 it also covers the zxids of older epochs that the leader discarded.
@@ -231,5 +231,5 @@ class HistoryGuard:
         return (
             f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"
             f" member {sid} has {other}; they are never merged, and no transaction was changed. {advice}"
-            " (see docs/operations.md)"
+            " (see docs/runbook.md)"
         )

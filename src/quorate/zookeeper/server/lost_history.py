@@ -1,4 +1,4 @@
-"""The checks and the remedies for a member whose directories lack a part of its history (docs/decisions/0051)."""
+"""The checks and the remedies for a member whose directories lack a part of its history (decision 51)."""
 
 import os
 from shlex import quote

@@ -112,7 +112,7 @@ def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Re
         raise MembershipError(
             f"{config.ensemble_file or config.file} {own}, but the data folder {config.data_dir} belongs to an ensemble"
             f" with {larger}; there could be two leaders, so this member stops; restore the missing lines, or run"
-            " `quorate member force` if those members are gone for good (see docs/zookeeper-membership.md)"
+            " `quorate member force` if those members are gone for good (see docs/guides/zookeeper-membership.md)"
         )
 
 
@@ -218,5 +218,5 @@ class MembershipGuard:
         why = "the file is out of date" if self._reconfig_enabled else "reconfigEnabled is false"
         return MembershipError(
             f"{found}, but {self._file} has {self._own}; {why}, so this member stops;"
-            " expected the ensemble's current server.N lines and version in that file (see docs/zookeeper.md)"
+            " expected the ensemble's current server.N lines and version in that file (see docs/reference/zookeeper.md)"
         )

@@ -3,7 +3,7 @@
 The member serves only transactions that are known to be committed, so no client sees a write that a later leader
 discards, and the uncommitted tail can still be truncated. After a restart, the tree holds only the snapshot. The
 superblock then tells how much of the log was committed. A snapshot is fuzzy, so it is served only together with the
-transactions that were applied while it was written (docs/decisions/0044).
+transactions that were applied while it was written (decision 44).
 """
 
 from logging import getLogger

@@ -18,7 +18,7 @@ from quorate.sentinel.client import aio, sync
 
 VARIANT, ADDRESS = sys.argv[1:]
 SENTINELS = [(ADDRESS.split(":")[0], int(ADDRESS.split(":")[1]))]
-RECIPE = snippets.run("sentinel-writes.md", "class ConfirmedWriter")["ConfirmedWriter"]
+RECIPE = snippets.run("guides/sentinel-writes.md", "class ConfirmedWriter")["ConfirmedWriter"]
 LOOP = asyncio.new_event_loop()
 
 

@@ -1,4 +1,4 @@
-"""A host beside members that have lost or rolled back their disks (docs/decisions/0045)."""
+"""A host beside members that have lost or rolled back their disks (decision 45)."""
 
 import pytest
 from tests.unit.consensus.paxos.harness import NEW, NOOP, OLD, Node, commands, members, only

@@ -1,4 +1,4 @@
-"""The rules of docs/decisions/0043, each on one core."""
+"""The rules of decision 43, each on one core."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Tests for damaged files and their remedies (docs/kafka.md), on whole nodes in virtual time."""
+"""Tests for damaged files and their remedies (docs/reference/kafka.md), on whole nodes in virtual time."""
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes

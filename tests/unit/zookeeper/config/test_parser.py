@@ -728,7 +728,7 @@ def test_every_field_is_used_by_the_server() -> None:
 
 
 def test_documentation_lists_every_key() -> None:
-    text = (Path(__file__).parents[4] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[4] / "docs" / "reference/zookeeper.md").read_text(encoding="utf-8")
     supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
     unsupported = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
     named = [*supported, *unsupported, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]

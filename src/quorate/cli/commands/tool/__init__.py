@@ -1,7 +1,7 @@
 """``quorate tool``: the scripts of Kafka's and ZooKeeper's images that health checks and init containers call.
 
-Each tool has the original's options, output and exit statuses, for the subset that docs/containers.md lists. The work
-is done by ``quorate.inspection``. ``deploy/image/command.sh`` gives the tools their names in the images.
+Each tool has the original's options, output and exit statuses, for the subset that docs/guides/containers.md lists. The
+work is done by ``quorate.inspection``. ``deploy/image/command.sh`` gives the tools their names in the images.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The descriptions of settings, for DescribeConfigs and ``docs/kafka-settings.md``. It is imported on first use."""
+"""The descriptions of settings, for DescribeConfigs and ``kafka-settings.md``. It is imported on first use."""
 
 from quorate.kafka.config.definitions import ConfigKey
 from quorate.kafka.config.supported import no_effect

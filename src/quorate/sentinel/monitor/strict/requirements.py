@@ -1,4 +1,4 @@
-"""The check that a server is set up for strict mode (docs/sentinel.md). The leader runs it on each new connection."""
+"""The check that a server is set up for strict mode (sentinel.md). The leader runs it on each new connection."""
 
 import re
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The state of each transactional id, as a register of the decision log. The JSON format is in docs/formats.md.
+"""The state of each transactional id, as a register of the decision log. The JSON format is in formats.md.
 
 Kafka has no place for the name of a transaction, and forgets an outcome when its id is used again. So an entry names
 the branch that uses the id now, and holds what is needed to finish it.
