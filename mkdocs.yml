@@ -7,7 +7,7 @@ hooks: [scripts/mkdocs_hooks.py]
 theme:
   name: material
   font: false
-  features: [content.code.copy, navigation.footer, navigation.indexes, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.indexes, navigation.sections, navigation.tabs, search.highlight]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
@@ -48,37 +48,25 @@ plugins:
 nav:
   - Home:
       - index.md
-      - tutorial.md
-      - reference/compatibility.md
-  - Consistency:
       - consistency.md
       - consistency.zh-CN.md
-  - Services:
-      - ZooKeeper: reference/zookeeper.md
-      - ZooKeeper membership: guides/zookeeper-membership.md
-      - Kafka: reference/kafka.md
-      - Kafka configuration: reference/kafka-configuration.md
-      - Kafka settings: reference/kafka-settings.md
-      - Sentinel: reference/sentinel.md
-      - Service registry: reference/registry.md
-      - Consul agent: reference/consul-agent.md
-      - Key-value store: reference/kv.md
-      - Web console: guides/console.md
-  - Libraries:
-      - Clusters in tests: testing/index.md
+  - Tutorial: tutorial.md
+  - Testing:
+      - testing/index.md
       - testing/python.md
       - testing/faults.md
       - testing/recipes.md
-      - Finding consistency bugs: testing/explore.md
-      - Lost responses: testing/lost-responses.md
-      - ZooKeeper client: reference/zookeeper-client.md
-      - Confirmed Redis writes: guides/sentinel-writes.md
-      - Locks and fencing tokens: guides/locks.md
-      - Choosing a mechanism: guides/choosing.md
-      - Optimistic locking: guides/optimistic.md
-      - Outbox and inbox: guides/outbox.md
+      - testing/explore.md
+      - testing/lost-responses.md
+  - Guides:
+      - Keeping data consistent:
+          - guides/choosing.md
+          - guides/outbox.md
+          - guides/optimistic.md
+          - guides/locks.md
+          - guides/sentinel-writes.md
       - Transactions:
-          - Overview: guides/transactions/index.md
+          - guides/transactions/index.md
           - guides/transactions/database-log.md
           - guides/transactions/kafka.md
           - guides/transactions/mysql.md
@@ -91,53 +79,67 @@ nav:
           - guides/transactions/operating.md
           - guides/transactions/recovery.md
           - guides/transactions/limits.md
-  - Operations:
-      - guides/operations.md
-      - guides/command-line.md
-      - runbook.md
-      - guides/capacity.md
-      - guides/containers.md
-      - guides/security.md
-      - internals/formats.md
-  - API reference:
-      - reference/api/index.md
-      - reference/api/testing.md
-      - reference/api/fixtures.md
-      - reference/api/kv.md
-      - reference/api/registry.md
-      - reference/api/zookeeper.md
-      - reference/api/sentinel.md
-      - reference/api/optimistic.md
-      - reference/api/outbox.md
-      - reference/api/transactions.md
-  - Verification:
-      - Overview: internals/verification.md
-      - internals/verification/simulator.md
-      - internals/verification/checkers.md
-      - internals/verification/model-checking.md
-      - internals/verification/real-processes.md
-      - internals/verification/corruption-matrix.md
-      - internals/verification/operator-matrix.md
-      - internals/verification/planted-bugs.md
-      - internals/verification/mutation-testing.md
-      - internals/verification/bugs-found.md
-  - Benchmarks:
-      - Overview: internals/benchmarks.md
-      - internals/benchmarks/zookeeper.md
-      - internals/benchmarks/kafka.md
-      - internals/benchmarks/sentinel.md
-      - internals/benchmarks/registry.md
-      - internals/benchmarks/kv.md
-      - internals/benchmarks/transactions.md
-      - internals/benchmarks/growth.md
-      - internals/benchmarks/cliffs.md
-      - internals/benchmarks/tls.md
-      - internals/benchmarks/up.md
-      - internals/benchmarks/simulation.md
-  - Project:
-      - internals/architecture.md
+      - Running servers:
+          - guides/command-line.md
+          - guides/console.md
+          - guides/operations.md
+          - guides/containers.md
+          - guides/security.md
+          - guides/capacity.md
+          - guides/zookeeper-membership.md
+  - Reference:
+      - reference/compatibility.md
+      - Services:
+          - ZooKeeper: reference/zookeeper.md
+          - ZooKeeper client: reference/zookeeper-client.md
+          - Kafka: reference/kafka.md
+          - Kafka configuration: reference/kafka-configuration.md
+          - Kafka settings: reference/kafka-settings.md
+          - Sentinel: reference/sentinel.md
+          - Service registry: reference/registry.md
+          - Consul agent: reference/consul-agent.md
+          - Key-value store: reference/kv.md
+      - Python API:
+          - reference/api/index.md
+          - reference/api/testing.md
+          - reference/api/fixtures.md
+          - reference/api/kv.md
+          - reference/api/registry.md
+          - reference/api/zookeeper.md
+          - reference/api/sentinel.md
+          - reference/api/optimistic.md
+          - reference/api/outbox.md
+          - reference/api/transactions.md
       - reference/glossary.md
+      - Changelog: repository/CHANGELOG.md
+  - Runbook: runbook.md
+  - Internals:
+      - internals/architecture.md
+      - internals/formats.md
       - Decisions: internals/decisions/index.md
+      - Verification:
+          - Overview: internals/verification.md
+          - internals/verification/simulator.md
+          - internals/verification/checkers.md
+          - internals/verification/model-checking.md
+          - internals/verification/real-processes.md
+          - internals/verification/corruption-matrix.md
+          - internals/verification/operator-matrix.md
+          - internals/verification/planted-bugs.md
+          - internals/verification/mutation-testing.md
+          - internals/verification/bugs-found.md
+      - Benchmarks:
+          - Overview: internals/benchmarks.md
+          - internals/benchmarks/zookeeper.md
+          - internals/benchmarks/kafka.md
+          - internals/benchmarks/sentinel.md
+          - internals/benchmarks/registry.md
+          - internals/benchmarks/kv.md
+          - internals/benchmarks/transactions.md
+          - internals/benchmarks/growth.md
+          - internals/benchmarks/cliffs.md
+          - internals/benchmarks/tls.md
+          - internals/benchmarks/up.md
+          - internals/benchmarks/simulation.md
       - internals/dependencies.md
       - Contributing: repository/CONTRIBUTING.md
-      - Changelog: repository/CHANGELOG.md
