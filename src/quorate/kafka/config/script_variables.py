@@ -36,7 +36,10 @@ _WITHOUT_EFFECT = {
     re.compile(r"JMX_?PORT"): "there is no JMX; metrics are served at quorate.metrics.address",
     re.compile(r"CONFLUENT_(METRICS|SUPPORT)_\w+"): "nothing is reported to Confluent's tools",
 }
-_TOPIC = re.compile(r"(?P<name>[\w.-]+):(?P<partitions>[0-9]{1,9}):(?P<replicas>[0-9]{1,4})(?::(?P<policy>[a-z,]*))?")
+_TOPIC = re.compile(
+    r"(?P<name>[\w.-]+):0*(?P<partitions>[1-9][0-9]{0,8}):0*(?P<replicas>[1-9][0-9]{0,3})"
+    r"(?::(?P<policy>compact|delete|compact,delete|delete,compact)?)?"
+)
 _SOURCE = "the environment"
 
 
@@ -81,8 +84,12 @@ def log_dir(environ: Mapping[str, str]) -> tuple[str, str]:
     return VOLUME_DIR, os.path.join(VOLUME_DIR, f"kafka-logs-{environ.get('HOSTNAME', '')}")
 
 
-def initial_topics(environ: Mapping[str, str]) -> list[InitialTopic]:
-    """Return the topics of ``KAFKA_CREATE_TOPICS`` and of Debezium's ``CREATE_TOPICS``."""
+def initial_topics(environ: Mapping[str, str], ignored: IgnoredSettings) -> list[InitialTopic]:
+    """Return the topics of ``KAFKA_CREATE_TOPICS`` and of Debezium's ``CREATE_TOPICS``.
+
+    An invalid entry is reported and skipped. The images create the topics in a background job, whose failure does not
+    stop the broker.
+    """
     topics: dict[str, InitialTopic] = {}
     # As in a shell's IFS, each character separates. Compose files spell a newline as $'\n'.
     separators = environ.get("KAFKA_CREATE_TOPICS_SEPARATOR", ",").replace(r"$'\n'", "\n")
@@ -90,12 +97,10 @@ def initial_topics(environ: Mapping[str, str]) -> list[InitialTopic]:
         text = environ.get(variable, "").translate(dict.fromkeys(map(ord, characters), "\0"))
         for entry in filter(None, (each.strip().strip("\"'") for each in text.split("\0"))):
             match = _TOPIC.fullmatch(entry)
-            if match is None or not int(match["partitions"]) or not int(match["replicas"]):
-                message = f"invalid entry {entry!r}, expected NAME:PARTITIONS:REPLICAS[:CLEANUP.POLICY]"
-                raise ConfigError(message, variable)
-            policy = match["policy"] or ""
-            if policy and not set(policy.split(",")) <= {"compact", "delete"}:
-                raise ConfigError(f"invalid cleanup policy in {entry!r}, expected compact or delete", variable)
-            topic = InitialTopic(match["name"], int(match["partitions"]), int(match["replicas"]), policy)
+            if match is None:
+                expected = "NAME:PARTITIONS:REPLICAS[:compact|delete], such as orders:3:1"
+                ignored.add(Setting(variable, "", _SOURCE), f"{entry!r} creates no topic, expected {expected}")
+                continue
+            topic = InitialTopic(match["name"], int(match["partitions"]), int(match["replicas"]), match["policy"] or "")
             topics.setdefault(topic.name, topic)
     return list(topics.values())

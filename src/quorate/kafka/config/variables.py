@@ -93,7 +93,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     If they say nothing about roles and controllers, the node is a cluster of its own. Raises ConfigError.
     """
     environ = script_variables.translate(environ, ignored)
-    topics = script_variables.initial_topics(environ)
+    topics = script_variables.initial_topics(environ, ignored)
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
     formats = image is None or image.formats()
     # A file for another image may contain a stray Bitnami variable.

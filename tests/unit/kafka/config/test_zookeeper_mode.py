@@ -106,8 +106,17 @@ def test_log_directory_is_on_the_volume_of_the_image(root: Path, environ: dict[s
     ],
 )
 def test_topics_to_create(environ: dict[str, str]) -> None:
-    assert script_variables.initial_topics(environ) == [("a", 3, 1, ""), ("b.c", 1, 2, "compact")]
+    assert script_variables.initial_topics(environ, IgnoredSettings()) == [("a", 3, 1, ""), ("b.c", 1, 2, "compact")]
     assert read({**CONNECT, **environ})[1].warnings == []
+
+
+@pytest.mark.parametrize("variable", ["KAFKA_CREATE_TOPICS", "CREATE_TOPICS"])
+@pytest.mark.parametrize("entry", ["a", "a:1", "a:2:0", "a:0:1", "a:1:1:shrink", "a b:1:1"])
+def test_an_invalid_topic_is_reported_and_the_others_are_created(variable: str, entry: str) -> None:
+    environ = {**CONNECT, variable: f"{entry},b:1:1"}
+    (warning,) = read(environ)[1].warnings
+    assert f"{variable}: {entry!r} creates no topic, expected NAME:PARTITIONS:REPLICAS" in warning
+    assert script_variables.initial_topics(environ, IgnoredSettings()) == [("b", 1, 1, "")]
 
 
 @pytest.mark.parametrize(
@@ -143,8 +152,6 @@ def test_variable_without_effect_gets_a_warning(name: str, value: str) -> None:
         ("KAFKA_BROKER_ID_GENERATION_ENABLE", "false", "broker.id must be set"),
         ("KAFKA_PORT", "nine", "invalid listener"),
         ("KAFKA_AUTHORIZER_CLASS_NAME", "kafka.security.authorizer.AclAuthorizer", "StandardAuthorizer"),
-        ("KAFKA_CREATE_TOPICS", "a:1", "expected NAME:PARTITIONS:REPLICAS"),
-        ("KAFKA_CREATE_TOPICS", "a:1:1:shrink", "invalid cleanup policy"),
         ("HOSTNAME_COMMAND", "hostname", "commands are not run"),
         ("BROKER_ID_COMMAND", "echo 1", "commands are not run"),
         ("RACK_COMMAND", "echo a", "commands are not run"),
