@@ -58,7 +58,7 @@ $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 up: bytecode
 	@exec $(BIN)/quorate up $(ARGS)
 
-demo: bytecode
+demo: bytecode $(VENV)/demo.stamp
 	@exec $(BIN)/quorate demo $(ARGS)
 
 simulate: bytecode
@@ -183,7 +183,7 @@ $(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compi
 	@touch $@
 
 # Python compiles the few modules of these packages that the tests import.
-$(VENV)/%.stamp: requirements/%.txt requirements/test.txt $(VENV)/runtime.stamp
+$(VENV)/%.stamp: requirements/%.txt requirements/demo.txt requirements/test.txt $(VENV)/runtime.stamp
 	@echo "Installing the packages of $< into $(VENV)"
 	@$(PIP) --no-compile -r $<
 	@touch $@

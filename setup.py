@@ -15,7 +15,8 @@ from pathlib import Path
 from setuptools import Distribution, setup
 from setuptools.command.build_py import build_py
 
-# docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
+# docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins. No client of a service belongs
+# here: pip would replace the version that a project tests with.
 DEPENDENCIES = [
     "cramjam>=2.15",
     "dnspython>=2.7",
@@ -23,13 +24,10 @@ DEPENDENCIES = [
     "h11>=0.16",
     "h2>=4.3",
     "Jinja2>=3.1.6",
-    "kafka-python>=2.2",
-    "kazoo>=2.10",
     # librt is alpha, and compiled code checks its binary interface on import.
     "librt>=0.17,<0.18",
     "mypy_extensions>=1.1",
     "prometheus-client>=0.21",
-    "redis>=5",
     "uvloop>=0.21",
     "xxhash>=3.5",
 ]

@@ -18,16 +18,18 @@ class Mechanism(NamedTuple):
     title: str
     demo: str
     source: str
+    client: str = ""
+    """The package of the extra ``demo`` that the demo imports, if any."""
 
 
 MECHANISMS: Final = {
     "2pc": Mechanism("Two-phase commit", "two_phase_commit", "transactions.protocol.commit"),
     "optimistic": Mechanism("Optimistic locking", "optimistic_locking", "optimistic.retry"),
     "paxos": Mechanism("Multi-Paxos", "paxos", "consensus.paxos.peer"),
-    "zab": Mechanism("Zab", "zab", "consensus.zab.leader"),
-    "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr"),
-    "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine"),
-    "registry": Mechanism("Service registry", "service_registry", "registry.curator.bridge"),
+    "zab": Mechanism("Zab", "zab", "consensus.zab.leader", "kazoo"),
+    "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr", "kafka"),
+    "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine", "redis"),
+    "registry": Mechanism("Service registry", "service_registry", "registry.curator.bridge", "kazoo"),
     "outbox": Mechanism("Outbox and inbox", "outbox", "outbox.relay"),
 }
 """The mechanisms by the name that ``quorate demo`` takes."""

@@ -21,6 +21,7 @@ from typing import Final
 
 import quorate
 from quorate.cluster.data_dir import wait_until_unlocked
+from quorate.common.extras import importing
 from quorate.common.text_table import table
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
@@ -62,6 +63,10 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected 2pc, outbox or all")
     if arguments.name == _OUTBOX and not arguments.postgres:
         raise UsageError("the demo outbox needs a database: add --postgres postgresql://USER@HOST/DATABASE")
+    for name, mechanism in MECHANISMS.items():
+        if mechanism.client and arguments.name in (name, _ALL):
+            with importing("demo", f"the demo {name}"):
+                import_module(mechanism.client)
     hide_arguments([arguments.postgres] if arguments.postgres else [])
     language = arguments.lang or _locale_language()
     if not isinstance(sys.stdout, io.TextIOWrapper):
