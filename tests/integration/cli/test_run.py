@@ -162,11 +162,18 @@ def test_a_command_uses_rules_over_http(start: Start) -> None:
 
 
 def test_variables_follow_the_bind_address(start: Start) -> None:
-    script = "env | grep -E '_(HOSTS|ADDR|DEFAULTZONE)='; echo; cat"
-    run = start("--services", "kv,registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2", "sh", "-c", script)
+    script = "env | grep -E '^(MINE|SPRING_.*|.*_(HOSTS|ADDR|DEFAULTZONE))='; echo; cat"
+    options = ("--services", "kv,registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2")
+    run = start(*options, "--env", "MINE=zk://{ZOOKEEPER_HOSTS}", "sh", "-c", script)
     found = dict(line.partition("=")[::2] for line in iter(run.line, ""))
     hosts = [f"{name}_HOSTS" for name in ("ZOOKEEPER", "KV", "CONSUL", "REDIS", "REDIS_SENTINEL")]
-    for name in (*hosts, "CONSUL_HTTP_ADDR", "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"):
+    assert found["MINE"] == f"zk://{found['SPRING_CLOUD_ZOOKEEPER_CONNECT_STRING']}"
+    for name in (
+        *hosts,
+        "SPRING_DATA_REDIS_SENTINEL_NODES",
+        "CONSUL_HTTP_ADDR",
+        "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE",
+    ):
         host, port = found[name].removeprefix("http://").removesuffix("/eureka/").split(":")
         assert host == "127.0.0.2"
         socket.create_connection((host, int(port)), TIMEOUT_S).close()
@@ -268,6 +275,8 @@ def test_a_failure_is_one_line(start: Start, words: list[str], status: int, mess
         (["--topic", "orders:0", "true"], "--topic: invalid value 'orders:0'"),
         (["--topic", "a", "--topic", "a:2", "true"], "--topic: a is given more than once"),
         ([*SMALL, "--topic", "a", "true"], "--topic: kafka is not started"),
+        (["--env", "BROKERS=", "true"], "expected for example BROKERS={KAFKA_BOOTSTRAP_SERVERS}, without a $"),
+        (["--env", "BROKERS=${KAFKA_BOOTSTRAP_SERVERS}", "true"], "--env: invalid value 'BROKERS=${KAFKA_"),
         (["--services", "etcd", "true"], "there is no service 'etcd'"),
     ],
 )

@@ -108,4 +108,4 @@ def _cluster(
         os.makedirs(arguments.data_dir, exist_ok=True)
         data_dir = tempfile.mkdtemp(prefix="run-", dir=arguments.data_dir)
     with closing(run_command.start(arguments, names, data_dir)) as supervisor:
-        yield supervisor.data_dir, run_command.prepare(supervisor, arguments.topic, warn)
+        yield supervisor.data_dir, run_command.prepare(supervisor, arguments, warn)

@@ -15,12 +15,12 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from quorate.cli import interrupts, logs, output, up_options
+from quorate.cli import interrupts, logs, output, run_variables, up_options
 from quorate.cluster import discovery
 from quorate.cluster.control_client import ControlClient
 from quorate.common.text_table import printable
@@ -57,6 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="a Kafka topic to create first, such as orders:3 (may be repeated)",
     )
+    run_variables.add_argument(parser)
     up_options.add_arguments(parser)
     parser.set_defaults(services="kafka")
     parser.add_argument(
@@ -94,7 +95,7 @@ def run(arguments: argparse.Namespace) -> int:
     signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     with closing(start(arguments, names, arguments.data_dir)) as supervisor:
-        started = _in_background(lambda: prepare(supervisor, arguments.topic, report))
+        started = _in_background(lambda: prepare(supervisor, arguments, report))
         while (number := signal.sigwait(signals)) == signal.SIGCHLD and not started.done():
             pass
         if number != signal.SIGCHLD:
@@ -163,22 +164,25 @@ def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]
     return future
 
 
-def prepare(supervisor: SupervisorProcess, topics: Sequence[_Topic], warn: Callable[[str], None]) -> dict[str, str]:
+def prepare(
+    supervisor: SupervisorProcess, arguments: argparse.Namespace, warn: Callable[[str], None]
+) -> dict[str, str]:
     """Wait for the cluster, create the topics, and return the command's environment."""
     environment = {name: value for name, value in os.environ.items() if not _OTHER_SERVERS.fullmatch(name)}
+    variables = {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
     with closing(supervisor.connect()) as parts:
         for warning in supervisor.warnings:
             warn(warning)
-        for topic in topics:
+        for topic in arguments.topic:
             try:
                 parts.get(KafkaService).create_topic(*topic)
             except AlreadyExistsError:
                 where = "the upstream Kafka" if "kafka" in parts.upstream else supervisor.data_dir
                 warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
         for service in parts.all():
-            environment |= service.env()
-        environment |= parts.control.request("describe")["faults_api"]
-    return environment | {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
+            variables |= service.env()
+        variables |= parts.control.request("describe")["faults_api"]
+    return environment | run_variables.complete(variables, arguments.env)
 
 
 def _execute(words: list[str], environment: dict[str, str], signals: Collection[int], mask: Collection[int]) -> int:
