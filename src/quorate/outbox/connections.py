@@ -64,7 +64,9 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
             return run(connection.connection(), operation)
         case "sqlalchemy.Connection":
             dialect, driver = dialect_of(connection.dialect.name), connection.connection.dbapi_connection
-            _require_transaction(not (driver.autocommit if dialect is POSTGRESQL else driver.get_autocommit()))
+            _require_transaction(
+                not (driver.get_autocommit() if hasattr(driver, "get_autocommit") else driver.autocommit)
+            )
             execute = partial(_execute_in_sqlalchemy, connection)
         case kind:
             raise TypeError(f"{kind} is for asyncio; await add_async or Inbox.record_async instead")

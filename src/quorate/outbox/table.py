@@ -21,6 +21,7 @@ _BATCH_BYTES: Final = 8 << 20
 _SMALL_PAYLOAD: Final = _BATCH_BYTES // BATCH_EVENTS
 _TIMEOUT: Final = 30 * SECOND
 _LIBPQ_DEFAULTS: Final = {
+    "client_encoding": "utf8",
     "connect_timeout": 10,
     "fallback_application_name": "quorate outbox",
     "keepalives_idle": _TIMEOUT // SECOND,
@@ -121,6 +122,9 @@ class Table:
         self._listening = self._notified = self._asleep = False
         with self._translating():
             self._connection = database.connect()
+        if self._owns_session:
+            # Serializable reads of the outbox would cause serialization failures in the application.
+            self.execute("set default_transaction_isolation = 'read committed'")
 
     def close(self) -> None:
         self._connection.close()

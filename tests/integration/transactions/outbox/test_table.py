@@ -5,6 +5,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
+import pytest
 from tests.support.commands import TIMEOUT_S
 from tests.support.outboxes import Database
 
@@ -42,6 +43,25 @@ def test_batch_has_a_limited_size(postgres: Database) -> None:
     postgres.add("order", *[(key, "x" * (3 << 20)) for key in range(4)])
     with table_of(postgres) as table:
         assert [len(event.payload or "") for event in table.oldest()] == [3 << 20] * 3
+
+
+def test_relay_does_not_fail_a_serializable_transaction(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A serializable read of the outbox would put the application's transaction between two conflicts."""
+    monkeypatch.setenv("PGOPTIONS", "-c default_transaction_isolation=serializable")
+    with table_of(postgres) as table, postgres.connect() as connection:
+        connection.execute("select * from quorate_inbox")
+        postgres.run("insert into quorate_inbox values ('billing', 'a')")
+        assert table.oldest() == []
+        outbox.add(connection, "order", 1, "created", None)
+        connection.commit()
+
+
+def test_events_are_text_in_any_encoding(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With SQL_ASCII, which initdb chooses in the C locale, psycopg returns bytes."""
+    postgres.add("order", (1, "订单"))
+    monkeypatch.setenv("PGCLIENTENCODING", "SQL_ASCII")
+    with table_of(postgres) as table:
+        assert [event[2:] for event in table.oldest()] == [("order", "1", "changed", "订单")]
 
 
 def test_relay_cannot_sleep_while_a_silent_transaction_is_open(postgres: Database) -> None:
