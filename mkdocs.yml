@@ -91,6 +91,7 @@ nav:
       - reference/compatibility.md
       - Services:
           - ZooKeeper: reference/zookeeper.md
+          - Unsupported ZooKeeper settings: reference/zookeeper-unsupported.md
           - ZooKeeper client: reference/zookeeper-client.md
           - Kafka: reference/kafka.md
           - Kafka configuration: reference/kafka-configuration.md

@@ -23,7 +23,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
     zookeeper = (DOCS / "reference/zookeeper.md").read_text().partition("### Supported settings")[2]
-    zookeeper = zookeeper.partition("### Ignored settings")[0]
+    zookeeper = zookeeper.partition("## Privileged admin commands")[0]
     sentinel = (
         (DOCS / "reference/sentinel.md").read_text().partition("## Settings")[2].partition("### Quorate-specific")[0]
     )

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from scripts import zookeeper_settings
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common import properties
@@ -730,14 +731,9 @@ def test_every_field_is_used_by_the_server() -> None:
 def test_documentation_lists_every_key() -> None:
     text = (Path(__file__).parents[4] / "docs" / "reference/zookeeper.md").read_text(encoding="utf-8")
     supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
-    unsupported = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
-    named = [*supported, *unsupported, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]
-    assert [key for key in named if f"`{key}`" not in text] == []
-    assert [
-        instead.instead
-        for instead in (*unsupported.values(), *MEMBER_TLS_UNSUPPORTED.values())
-        if instead.instead not in text
-    ] == []
+    assert [key for key in supported if f"`{key}`" not in text] == []
+    generated = zookeeper_settings.PAGE.read_text(encoding="utf-8")
+    assert generated == zookeeper_settings.page(), "run scripts/zookeeper_settings.py"
 
 
 @pytest.mark.parametrize(
