@@ -30,7 +30,9 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
 
 plugins:
-  - search
+  - search:
+      # Words end at spaces and punctuation. Chinese has no spaces, so each of its characters is a word.
+      separator: '[\s\-,;:!?=/()\[\]"\u3000-\u303f\uff00-\uffef]+|\.(?=\s|$)|(?=[\u4e00-\u9fff])'
   - mkdocstrings:
       handlers:
         python:
@@ -88,6 +90,7 @@ nav:
           - guides/capacity.md
           - guides/zookeeper-membership.md
   - Reference:
+      - reference/commands.md
       - reference/compatibility.md
       - Services:
           - ZooKeeper: reference/zookeeper.md
