@@ -62,7 +62,7 @@ def test_a_method_in_the_api_reference_describes_its_parameters(
     monkeypatch.chdir(tmp_path)
     base = f"class Base:\n    def put(self, a, b, *c):\n        {docstring!r}\n"
     files = {
-        conventions.API_REFERENCE / "reference/kv.md": f"::: quorate.kv{options}\n",
+        conventions.API_REFERENCE / "kv.md": f"::: quorate.kv{options}\n",
         conventions.PACKAGE / "kv/__init__.py": "from quorate.kv.a import Client\n__all__ = ['Client']",
         conventions.PACKAGE / "kv/a.py": base + "class Client(Base):\n    'A client.'",
     }

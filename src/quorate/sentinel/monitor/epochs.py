@@ -45,8 +45,8 @@ class Epochs:
         if kind not in self._warned_at or now - self._warned_at[kind] >= REPORT_INTERVAL:
             self._warned_at[kind] = now
             log.warning(
-                "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in "
-                "docs/reference/sentinel.md)",
+                "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock "
+                "(see docs/reference/sentinel.md#epochs)",
                 epoch,
                 kind,
                 source,

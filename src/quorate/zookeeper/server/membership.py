@@ -218,5 +218,6 @@ class MembershipGuard:
         why = "the file is out of date" if self._reconfig_enabled else "reconfigEnabled is false"
         return MembershipError(
             f"{found}, but {self._file} has {self._own}; {why}, so this member stops;"
-            " expected the ensemble's current server.N lines and version in that file (see docs/reference/zookeeper.md)"
+            " expected the ensemble's current server.N lines and version in that file"
+            " (see docs/guides/zookeeper-membership.md)"
         )

@@ -1,0 +1,38 @@
+"""The command reference is current, and the pages that the code names exist."""
+
+import re
+from pathlib import Path
+
+from scripts import command_reference
+from tests.support.processes import ROOT
+
+_FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
+_REFERENCE = re.compile(r"\b(docs/[\w/.-]+\.md)(?:#(\w[\w-]*))?")
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the anchors of the page's headings, which are the same on GitHub and on the site."""
+    headings = re.findall(r"^#+ (.*)", _FENCE.sub("", page.read_text(encoding="utf-8")), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_command_reference_is_current() -> None:
+    committed = command_reference.PAGE.read_text(encoding="utf-8")
+    assert committed.splitlines() == command_reference.page().splitlines(), "run scripts/command_reference.py"
+
+
+def test_the_pages_and_anchors_that_messages_name_exist() -> None:
+    files = [*ROOT.glob("src/quorate/**/*.py"), *ROOT.glob("src/quorate/**/*.html"), *ROOT.glob("deploy/**/*.*")]
+    references = [
+        (str(file.relative_to(ROOT)), page, anchor)
+        for file in files
+        if file.is_file()
+        for page, anchor in _REFERENCE.findall(file.read_text(encoding="utf-8", errors="replace"))
+    ]
+    assert any(anchor for _, _, anchor in references)
+    broken = [
+        (file, page, anchor)
+        for file, page, anchor in references
+        if not (ROOT / page).is_file() or (anchor and anchor not in anchors(ROOT / page))
+    ]
+    assert broken == []
