@@ -75,6 +75,7 @@ compile: $(VENV)/runtime.stamp
 # Each tier installs only what it uses.
 $(TIERS) soak coverage mutants: $(VENV)/test.stamp bytecode
 test: deps-test $(VENV)/collected.stamp
+soak test-long: $(VENV)/docs.stamp
 test-compat test-databases test-originals record coverage: deps-compat
 test-slow mutants: deps-test
 test-compiled: deps-test deps-compile compile
