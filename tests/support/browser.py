@@ -47,6 +47,8 @@ class Page:
         self._session = ""
         self._seen: set[str] = set()
         """The names of the events received so far."""
+        self._documents = 0
+        """The number of documents that the tab has navigated to."""
         self.errors: list[str] = []
         """Uncaught exceptions, and violations of the content security policy."""
         target = self._request("Target.createTarget", url="about:blank")["targetId"]
@@ -73,6 +75,14 @@ class Page:
         self._seen.clear()
         self._request("Page.navigate", url=url)
         self._wait_for_load()
+
+    def open_redirecting(self, url: str) -> None:
+        """Open a page whose script replaces it with another one, and wait for that one."""
+        expected = self._documents + 2
+        self._request("Page.navigate", url=url)
+        while self._documents < expected:
+            self._next()
+        self.until("document.readyState == 'complete'")
 
     def follow(self, selector: str) -> None:
         """Wait for a link or a button, click it, and wait for the next page."""
@@ -103,6 +113,7 @@ class Page:
             text += byte
         found = json.loads(text)
         self._seen.add(method := found.get("method", ""))
+        self._documents += method == "Page.frameNavigated"
         if method == "Runtime.exceptionThrown" or (
             method == "Log.entryAdded" and found["params"]["entry"]["source"] == "security"
         ):

@@ -149,6 +149,17 @@ def console_of(up: Up) -> str:
     return next(line.split()[1] for line in up.process.stderr if line.startswith("console "))
 
 
+def log_in(printed: str) -> dict[str, str]:
+    """Check that the console at this URL requires its token, and return the header that presents it."""
+    address, _, token = printed.partition("?token=")
+    assert get(address).status == get(printed + "0").status == 403
+    assert [get(address, {"Authorization": f"Bearer {text}"}).status for text in (token, "0")] == [200, 403]
+    accepted = get(printed)
+    assert "Set-Cookie" not in accepted.headers, "a browser would send the cookie to every port of the host"
+    assert (accepted.status, token in accepted.text) == (200, False)
+    return {"Authorization": f"Bearer {token}"}
+
+
 class Ui:
     """A running ``quorate ui``. ``url`` has no path, and ``printed`` is the URL that the command printed."""
 

@@ -63,6 +63,8 @@ class Query:
         self._parameters = dict(_decoded(*pair) for pair in parameters)
         self.done = self._parameters.pop("done", "")
         """The outcome of the form that has led to this page. Links and refreshes do not repeat it."""
+        self.token = self._parameters.pop("token", "")
+        """The token with which a browser has requested this page. No page contains it."""
 
     def here(self, /, **changes: object) -> str:
         """Return this URL with some parameters changed. None removes one."""

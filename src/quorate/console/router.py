@@ -7,7 +7,7 @@ from functools import cache, cached_property
 from importlib import import_module, resources
 from importlib.resources.abc import Traversable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, quote
 
 from quorate.common.time_units import SECOND
 from quorate.console.query import ROOT, Query
@@ -36,6 +36,13 @@ _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
 _FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
+_TOKEN_REQUIRED: Final = "this console requires a token: open the URL that was printed when it started"
+_LOCKED: Final = f"""<!doctype html>
+<title>Token required · Quorate</title>
+<link rel="stylesheet" href="{ROOT}static/console.css">
+<script src="{ROOT}static/token.js" data-locked></script>
+<p class="notice bad locked"><strong>Access denied</strong>{_TOKEN_REQUIRED}. The browser needs JavaScript.</p>
+"""
 _TIMEOUT: Final = 25 * SECOND
 _REQUESTS_MAX: Final = 32
 """The number of pages that may be loading, including those whose browser has left."""
@@ -152,7 +159,7 @@ class Console:
             if query.path in section.forms:
                 page = await self._forms.respond(query, request.body if request.method == "POST" else None)
                 if isinstance(page, str):
-                    return Response(303, headers=(("Location", page), *_PRIVATE))
+                    return _redirect(page, query)
                 return await self._page(request, query, section, *page)
             module, _, name = section.views[query.path].partition(".")
             # A view is imported on first use, and off the loop, because a Consul server also serves clients.
@@ -160,7 +167,7 @@ class Console:
             async with asyncio.timeout(_TIMEOUT / SECOND):
                 if request.method == "POST":
                     await views.submit(self.sources, Query(query.path, parse_qsl(request.body.decode("latin-1"))))
-                    return Response(303, headers=(("Location", query.here()), *_PRIVATE))
+                    return _redirect(query.here(), query)
                 view: Callable[[Sources, Query], Awaitable[dict[str, Any] | bytes]] = getattr(views, name)
                 found = await view(self.sources, query)
             if isinstance(found, bytes):
@@ -184,6 +191,8 @@ class Console:
             "navigation": self._navigation,
             "faults": self.sources.faults,
             "writable": self.sources.writers is not None,
+            # On a Consul server, the parameter is an ACL token, which the browser must not store.
+            "has_token": bool(query.token) and not self.sources.on_node,
             "query": query,
             "here": query.here,
             # The page that reports a failed form stays, because a refresh would replace the message.
@@ -192,6 +201,21 @@ class Console:
         }
         body = await asyncio.to_thread(_render, f"{name}.html", context)
         return Response(status, body, "text/html; charset=utf-8", _PRIVATE)
+
+
+def without_token(request: Request) -> Response:
+    """Respond to a request that lacks the console's token: with a static file, or the page that asks for the token."""
+    if (file := _static_files().get(request.path.removeprefix(ROOT))) is not None:
+        return file
+    if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
+        return Response(403, _LOCKED.encode(), "text/html; charset=utf-8", _PRIVATE)
+    return error_response(403, _TOKEN_REQUIRED)
+
+
+def _redirect(location: str, query: Query) -> Response:
+    if query.token:
+        location += f"{'&' if '?' in location else '?'}token={quote(query.token, safe='')}"
+    return Response(303, headers=(("Location", location), *_PRIVATE))
 
 
 def _classify(error: Exception) -> tuple[int, str]:

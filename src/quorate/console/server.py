@@ -8,10 +8,9 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.common.time_units import SECOND
-from quorate.console.query import ROOT
-from quorate.console.router import Console
+from quorate.console.router import Console, without_token
 from quorate.console.sources import Sources
-from quorate.net.http.message import Pending, Request, Response, error_response
+from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -30,7 +29,8 @@ class ConsoleServer:
         env: The environment of the process.
         listener: The socket.
         host: The name by which browsers reach it, besides addresses and ``localhost``.
-        token: The token that browsers must present once as ``?token=``, and then as a cookie. Empty means none.
+        token: The token that each request must present, as ``?token=`` or as a bearer token. Empty means none. There
+            is no cookie, because a browser would send it to every port of the host (see ``static/token.js``).
         connect: Returns new clients, which are not connected yet.
         exit_when_idle: Whether to end the process after ``IDLE_TIMEOUT``, because a supervisor starts it on demand.
     """
@@ -46,8 +46,6 @@ class ConsoleServer:
     ) -> None:
         self._env = env
         self._token = token.encode()
-        # Browsers share cookies between the ports of a host, so each console needs its own name.
-        self._cookie = f"quorate-console-{listener.getsockname()[1]}"
         self._connect: Callable[[], Sources] = lambda: replace(connect(), connect=connect)
         self._exit_when_idle = exit_when_idle
         self._console = Console(self._connect())
@@ -58,23 +56,16 @@ class ConsoleServer:
         self._listener = env.listen_on([listener], http.accept)
 
     def _route(self, request: Request) -> Response | Pending:
-        if self._token and (response := self._authenticate(request)) is not None:
-            return response
+        if self._token and not self._is_authenticated(request):
+            return without_token(request)
         self._timer.cancel()
         self._timer = self._env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
         return self._console.route(request)
 
-    def _authenticate(self, request: Request) -> Response | None:
-        """Return None if the request is authenticated, and otherwise the response that sets the cookie or denies it."""
-        if hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + self._token):
-            return None
-        if hmac.compare_digest((request.argument("token") or "").encode(), self._token):
-            cookie = f"{self._cookie}={self._token.hex()}; Path={ROOT}; HttpOnly; SameSite=Lax"
-            return Response(303, headers=(("Location", ROOT), ("Set-Cookie", cookie)))
-        for pair in request.headers.get("cookie", "").split(";"):
-            if hmac.compare_digest(pair.strip().encode(), f"{self._cookie}={self._token.hex()}".encode()):
-                return None
-        return error_response(403, "this console requires a token: open the URL that was printed when it started")
+    def _is_authenticated(self, request: Request) -> bool:
+        scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
+        presented = bearer if scheme == "Bearer" else request.argument("token") or ""
+        return hmac.compare_digest(presented.encode(), self._token)
 
     def _idle(self) -> None:
         if any(job.state != "stopped" for job in self._console.sources.jobs.values()):

@@ -10,7 +10,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support import ensembles, kafka, redis
-from tests.support.console import PAGES, Ui, console_of, get, shown, submit
+from tests.support.console import PAGES, Ui, console_of, get, log_in, shown, submit
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
@@ -20,14 +20,6 @@ from quorate.console.query import url
 from quorate.inspection.kafka import KafkaClient
 
 SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
-
-
-def log_in(printed: str) -> dict[str, str]:
-    """Check that the console requires its token, and return the header with its cookie."""
-    assert get(printed.partition("?")[0]).status == get(printed + "0").status == 403
-    address, _, token = printed.partition("?token=")
-    assert [get(address, {"Authorization": f"Bearer {text}"}).status for text in (token, "0")] == [200, 403]
-    return {"Cookie": get(printed).headers["Set-Cookie"].partition(";")[0]}
 
 
 @pytest.mark.skipif(bool(why_no_consul() or redis.why_no(redis.REDIS)), reason="Consul or Redis is not installed")
@@ -48,8 +40,8 @@ def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
                 assert "NOAUTH" in shown(ui.url + PAGES["masters"], 403)
             secrets = ("--token-file", str(secret), "--sentinel-password-file", str(secret))
             with Ui(*addresses, *secrets, "--write") as ui:
-                cookie = log_in(ui.printed)
-                wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, cookie), 60, "web")
+                login = log_in(ui.printed)
+                wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, login), 60, "web")
                 for target, text in (
                     (PAGES["consul-key"], "stored in Consul"),
                     (PAGES["service"], "blue"),
@@ -57,16 +49,16 @@ def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
                     (url("sentinel/master", name="cache"), "127.0.0.1:1"),
                     (PAGES["overview"], "Sentinel"),
                 ):
-                    html = shown(ui.url + target, 200, cookie)
+                    html = shown(ui.url + target, 200, login)
                     assert text in html
                     assert SECRET not in html
-                assert "No such master" in shown(ui.url + PAGES["master"], 404, cookie)
+                assert "No such master" in shown(ui.url + PAGES["master"], 404, login)
                 edit, delete = (ui.url + url(f"consul/{action}", name="shop/config") for action in ("edit", "delete"))
-                assert submit(edit, cookie, value="edited").status == 303
+                assert submit(edit, login, value="edited").status == 303
                 assert [(key["Value"], key["Flags"]) for key in consul.get("/v1/kv/shop/config")] == [("ZWRpdGVk", 7)]
-                assert submit(delete, cookie, revision=1).status == 409
-                assert submit(delete, cookie).status == 303
-                assert submit(ui.url + url("consul/create"), cookie, name="shop/new?#", value="").status == 303
+                assert submit(delete, login, revision=1).status == 409
+                assert submit(delete, login).status == 303
+                assert submit(ui.url + url("consul/create"), login, name="shop/new?#", value="").status == 303
                 assert consul.get("/v1/kv/shop/?keys") == ["shop/new?#"]
     finally:
         sentinel.kill()
@@ -85,10 +77,10 @@ def test_a_znode_that_needs_credentials(kind: str, tmp_path: Path) -> None:
             assert "Access denied" in html
             assert "confidential" not in html
         with Ui("--zookeeper", ensemble.addresses, "--zookeeper-auth-file", str(auth), "--write") as ui:
-            view, cookie = ui.url + url("zookeeper", path="/private"), log_in(ui.printed)
-            assert "confidential" in shown(view, 200, cookie)
-            assert submit(ui.url + url("zookeeper/edit", name="/private"), cookie, value="edited").status == 303
-            assert "edited" in shown(view, 200, cookie)
+            view, login = ui.url + url("zookeeper", path="/private"), log_in(ui.printed)
+            assert "confidential" in shown(view, 200, login)
+            assert submit(ui.url + url("zookeeper/edit", name="/private"), login, value="edited").status == 303
+            assert "edited" in shown(view, 200, login)
 
 
 @pytest.mark.soak
@@ -100,23 +92,23 @@ def test_apache_kafka(tmp_path: Path) -> None:
             return [reset.previous_offset for reset in resets]
 
     with kafka.Cluster(kafka.APACHE, tmp_path, 1) as cluster, Ui("--kafka", cluster.bootstrap, "--write") as ui:
-        cookie = log_in(ui.printed)
+        login = log_in(ui.printed)
         for form, inputs in (
             (url("kafka/create"), {"topic": "orders", "partitions": 2, "replicas": 1}),
             (url("kafka/extend", name="orders"), {"partitions": 3}),
             (url("kafka/setting", name="orders", setting="retention.ms"), {"value": 123456789}),
             (url("kafka/produce", name="orders"), {"key": "", "value": "stored in Kafka", "partition": 2}),
         ):
-            assert submit(ui.url + form, cookie, **inputs).status == 303
+            assert submit(ui.url + form, login, **inputs).status == 303
         asyncio.run(rewind(cluster.bootstrap))
-        assert submit(ui.url + url("kafka/reset", name="billing", target="latest"), cookie).status == 303
+        assert submit(ui.url + url("kafka/reset", name="billing", target="latest"), login).status == 303
         assert asyncio.run(rewind(cluster.bootstrap)) == [0, 0, 1]
-        assert "stored in Kafka" in shown(ui.url + url("kafka/topic", name="orders", value="kafka"), 200, cookie)
-        assert "123456789" in shown(ui.url + PAGES["settings"], 200, cookie)
+        assert "stored in Kafka" in shown(ui.url + url("kafka/topic", name="orders", value="kafka"), 200, login)
+        assert "123456789" in shown(ui.url + PAGES["settings"], 200, login)
         for name in ("records", "topics", "partitions", "groups", "brokers"):
-            shown(ui.url + PAGES[name], 200, cookie)
+            shown(ui.url + PAGES[name], 200, login)
         healthy = re.compile("1 of 1 members serving.*healthy", re.S)
-        wait_until(lambda: bool(healthy.search(shown(ui.url, 200, cookie))), 60, "health")
+        wait_until(lambda: bool(healthy.search(shown(ui.url, 200, login))), 60, "health")
 
 
 def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:
@@ -128,9 +120,9 @@ def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> 
     up = Up("--data-dir", str(tmp_path / "data"), "--security", str(security), *options)
     try:
         printed = console_of(up)
-        base, cookie = printed.rpartition("/")[0], log_in(printed)
-        wait_until(lambda: shown(base, 200, cookie).count(">healthy<") == 4, 60, "all services accept the login")
-        wait_until(lambda: "4 of 4 members serving" in shown(base, 200, cookie), 60, "all members are shown")
-        shown(base + url("consul/keys", key="shop/config"), 200, cookie)
+        base, login = printed.rpartition("/")[0], log_in(printed)
+        wait_until(lambda: shown(base, 200, login).count(">healthy<") == 4, 60, "all services accept the login")
+        wait_until(lambda: "4 of 4 members serving" in shown(base, 200, login), 60, "all members are shown")
+        shown(base + url("consul/keys", key="shop/config"), 200, login)
     finally:
         up.end()

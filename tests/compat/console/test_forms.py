@@ -521,7 +521,7 @@ def test_only_the_consoles_own_forms_may_write(user: Session) -> None:
         assert get(ui.url + form, body=body).status == 403
         assert user.read("kv", "forged") is None
         user.page.open(ui.printed)
-        user.page.open(ui.url + form)
+        user.page.open_redirecting(ui.url + form)
         user.send(name="forged", value="with the token")
         assert user.read("kv", "forged") == b"with the token"
         user.page.open("about:blank")

@@ -4,7 +4,9 @@ import asyncio
 import re
 import time
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 from typing import NamedTuple
 
 import httpx
@@ -216,6 +218,51 @@ def test_other_sites_can_neither_read_nor_inject_faults(cluster: Running) -> Non
     policy = get(cluster.console).headers["Content-Security-Policy"]
     assert "default-src 'none'" in policy
     assert "unsafe" not in policy
+
+
+def test_a_server_on_another_port_gets_nothing_that_opens_the_console(cluster: Running, page: Page) -> None:
+    received: list[dict[str, str]] = []
+
+    class Neighbour(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            received.append(dict(self.headers))
+            self.send_error(404)
+
+    with (
+        Ui("--data-dir", str(cluster.data_dir), "--write", "--faults") as ui,
+        ThreadingHTTPServer(("127.0.0.1", 0), Neighbour) as server,
+    ):
+        page.open(ui.url)
+        assert "requires a token" in page.run("document.body.innerText")
+        page.open(ui.printed)
+        # A link, a GET form, a refresh, a POST form and a new address all work, and the address shows no token.
+        page.follow("nav a[href$='kv/keys']")
+        page.run("document.querySelector('[type=search]').value = 'shop/conf'")
+        page.run("document.querySelector('[role=search]').append(document.createElement('button'))")
+        page.follow("[role=search] button")
+        assert page.run("location.search") == "?prefix=shop%2Fconf"
+        page.run("byId('view').append(Object.assign(document.createElement('hr'), {id: 'stale'}))")
+        page.until("!byId('stale') && byId('offline').hidden")
+        page.open(ui.printed + "0")
+        page.open_redirecting(ui.url + url("faults", service="consul"))
+        page.run("byId('new-rule').elements.operation.value = 'PUT'")
+        page.follow("[value=add_rule]")
+        page.follow("[value=remove_rules]")
+        assert page.run("location.search") == "?service=consul"
+
+        Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        link = f"{{id: 'away', href: 'http://127.0.0.1:{server.server_port}/ui/'}}"
+        page.run(f"document.body.append(Object.assign(document.createElement('a'), {link}))")
+        page.follow("#away")
+        server.shutdown()
+        assert page.run("[document.cookie, localStorage.length, document.referrer]") == ["", 0, ""]
+        assert ui.printed.partition("?token=")[2] not in str(received)
+        assert "Cookie" not in received[0]
+        forged = received[0] | {"Host": ui.url.removeprefix("http://"), "Sec-Fetch-Site": "same-origin"}
+        for target in ("", PAGES["key"], PAGES["key"] + "&download=1", url("faults/rules"), url("static/../kv/keys")):
+            assert get(ui.url + target, forged).status == 403
+        assert get(ui.url + PAGES["faults"], forged, b"fault=heal").status == 403
+    assert not page.errors
 
 
 def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: Page) -> None:

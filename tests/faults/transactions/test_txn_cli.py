@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.support.bank import INNODB_SECONDS, Bank, until
 from tests.support.bank_fixtures import only_mariadb
 from tests.support.clusters import running_cluster
-from tests.support.console import PAGES, Ui, get
+from tests.support.console import PAGES, Ui, log_in
 from tests.support.console import shown as console_page
 from tests.support.processes import ROOT, free_ports
 
@@ -184,8 +184,7 @@ def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
 def test_the_console_shows_a_transaction_in_doubt_and_leaves_it(cli: TxnCli) -> None:
     gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
     with Ui("--txn", str(cli.file), "--kv", "127.0.0.1:1") as ui:
-        cookie = {"Cookie": get(ui.printed).headers["Set-Cookie"].partition(";")[0]}
-        html = console_page(ui.url + PAGES["transactions"], 200, cookie)
+        html = console_page(ui.url + PAGES["transactions"], 200, log_in(ui.printed))
     assert gtid in html
     assert "to be committed" in html
     assert cli.json("resolve", gtid, "--commit")[1]["ended"] == {"orders": "committed", "stock": "committed"}

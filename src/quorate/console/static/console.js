@@ -86,7 +86,8 @@ function setLive(live) {
 async function refresh() {
   if (isLive() && byId("view").dataset.url) {
     try {
-      const response = await fetch(byId("view").dataset.url, { signal: AbortSignal.timeout(30000) });
+      const { url } = byId("view").dataset;
+      const response = await fetch(globalThis.withToken?.(url) ?? url, { signal: AbortSignal.timeout(30000) });
       const view = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("view");
       // New records must not push out one that the user is reading.
       const opened = [...document.querySelectorAll("details[open]")];

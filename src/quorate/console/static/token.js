@@ -1,0 +1,34 @@
+// Adds the console's token to each request. The browser keeps it in localStorage, which only this host and port can
+// read. A cookie would also reach the servers on all other ports of the host.
+"use strict";
+
+function withToken(target) {
+  const url = new URL(target, location);
+  if (url.origin === location.origin) url.searchParams.set("token", localStorage.token);
+  return url.href;
+}
+
+{
+  const here = new URL(location);
+  const presented = here.searchParams.get("token");
+  if ("locked" in document.currentScript.dataset) {
+    // A reload, a bookmark or a new tab has no token in its URL.
+    if (presented === null && localStorage.token) location.replace(withToken(here));
+  } else {
+    localStorage.token = presented;
+    here.searchParams.delete("token");
+    history.replaceState(null, "", here);
+  }
+}
+
+addEventListener("click", ({ target }) => {
+  const link = target.closest("a[href^='/']");
+  if (link) link.href = withToken(link.href);
+});
+// An input may have the name of a property, such as "action". A GET form replaces the query of its action.
+addEventListener("submit", ({ target: form }) => {
+  if (form.matches("[method=post]")) form.setAttribute("action", withToken(form.getAttribute("action")));
+});
+addEventListener("formdata", ({ target: form, formData }) => {
+  if (!form.matches("[method=post]")) formData.set("token", localStorage.token);
+});
