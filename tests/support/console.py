@@ -53,6 +53,7 @@ PAGES = {
     "service": url("consul/service", name="web"),
     "checks": url("consul/checks"),
     "consul-key": url("consul/keys", key="shop/config"),
+    "eureka": url("eureka"),
     "masters": url("sentinel/masters"),
     "master": url("sentinel/master", name="mymaster"),
     "keys": url("kv/keys"),

@@ -92,16 +92,20 @@ _SECTIONS: Final = (
     ),
     Section("Consul", "Health checks", "consul/checks", "checks", ("catalog",), {"consul/checks": "consul.checks"}),
     Section(
-        "Consul", "Key/value", "consul/keys", "consul-keys", ("consul",),
+        "Consul", "Keys", "consul/keys", "consul-keys", ("consul",),
         {"consul/keys": "consul.consul_keys"}, _editor("consul"),
     ),
+    Section("Eureka", "Applications", "eureka", "applications", ("eureka",), {"eureka": "consul.applications"}),
     Section(
         "Sentinel", "Masters", "sentinel/masters", "masters", ("sentinel",),
         {"sentinel/masters": "sentinel.masters", "sentinel/master": "sentinel.master"},
     ),
-    Section("Store", "Keys", "kv/keys", "keys", ("kv",), {"kv/keys": "kv.keys", "kv/key": "kv.key"}, _editor("kv")),
     Section(
-        "Store", "Transactions", "transactions", "transactions", ("kv", "transactions"),
+        "Key-value store", "Keys", "kv/keys", "keys", ("kv",),
+        {"kv/keys": "kv.keys", "kv/key": "kv.key"}, _editor("kv"),
+    ),
+    Section(
+        "Two-phase commit", "Transactions", "transactions", "transactions", ("kv", "transactions"),
         {"transactions": "transactions.transactions"},
     ),
 )  # fmt: skip

@@ -60,6 +60,7 @@ class Sources:
     members: Mapping[str, Sequence[Address]]
     catalog: ServiceSource | None = None
     consul: "ConsulInspector | None" = None
+    eureka: "ConsulInspector | None" = None
     kafka: "KafkaClient | None" = None
     zookeeper: "ZooKeeperClient | None" = None
     kv: "KvInspector | None" = None

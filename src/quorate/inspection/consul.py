@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 from urllib.parse import quote
+from xml.etree import ElementTree
 
 from quorate.errors import RemoteProtocolError
 from quorate.faults import HELPER
@@ -28,6 +29,17 @@ class ConsulKey:
     created: int
     modified: int
     session: str
+
+
+@dataclass(frozen=True, slots=True)
+class EurekaInstance:
+    """An instance as Eureka's clients see it. ``status`` is Eureka's, such as UP or OUT_OF_SERVICE."""
+
+    application: str
+    id: str
+    address: str
+    status: str
+    vip_address: str
 
 
 class ConsulInspector:
@@ -55,6 +67,14 @@ class ConsulInspector:
     async def checks(self) -> Sequence[CheckInfo]:
         """Return all health checks."""
         return await self._get("/v1/health/state/any", lambda found: [_check(entry) for entry in found or ()])
+
+    async def eureka_instances(self) -> Sequence[EurekaInstance]:
+        """Return the instances of all applications in Eureka's API, which only Quorate's agents serve."""
+        response = await self._request("GET", "/eureka/apps", None)
+        try:
+            return [_eureka_instance(one) for one in ElementTree.fromstring(response.body).iterfind("*/instance")]
+        except ElementTree.ParseError:
+            raise RemoteProtocolError("GET /eureka/apps: the response is not Eureka's XML") from None
 
     async def keys(self, prefix: str = "") -> Sequence[str]:
         """Return the keys with ``prefix``, each cut after the next slash, sorted."""
@@ -108,6 +128,17 @@ def _key(entry: Mapping[str, Any]) -> ConsulKey:
     value = base64.b64decode(entry["Value"] or "")
     return ConsulKey(
         entry["Key"], value, entry["Flags"], entry["CreateIndex"], entry["ModifyIndex"], entry.get("Session", "")
+    )
+
+
+def _eureka_instance(entry: ElementTree.Element) -> EurekaInstance:
+    def text(path: str) -> str:
+        return entry.findtext(path, "")
+
+    port = text("port[@enabled='true']") or text("securePort[@enabled='true']")
+    address = f"{text('hostName')}:{port}" if port else text("hostName")
+    return EurekaInstance(
+        text("app"), text("instanceId") or text("hostName"), address, text("status"), text("vipAddress")
     )
 
 

@@ -170,6 +170,7 @@ def test_views_show_the_stored_data(cluster: Running, page: Page) -> None:
         (url("kv/keys", prefix="shop/stock/", start="shop/stock/050"), "shop/stock/059"),
         (url("kv/key", key="binary/\udcff\0"), "behind a binary key"),
         (PAGES["consul-key"], '"db-2"', "stock/"),
+        (PAGES["eureka"], "SEARCH\tUP", "10.0.0.3:9200", "WEB\tDOWN"),
         (PAGES["master"], cluster.endpoints["redis"][0]),
         (url("kafka/topic", name="orders", time="noon"), "Invalid request", "time is 'noon'"),
     ):

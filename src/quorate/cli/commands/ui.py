@@ -211,6 +211,8 @@ def _sources(
     if one := endpoints.get("consul"):
         sources.consul = ConsulInspector(one.addresses, tls=one.tls, token=one.secret, timeout=timeout)
         sources.catalog = sources.consul
+        # Quorate's agents serve Eureka's API on the same port, and Consul's do not.
+        sources.eureka = sources.consul if "eureka" in endpoints else None
     if one := endpoints.get("sentinel"):
         sources.sentinel = SentinelInspector(
             one.addresses, tls=one.tls, user=one.user, password=one.secret, timeout=timeout

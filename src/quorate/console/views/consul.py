@@ -1,4 +1,4 @@
-"""The views of Consul's services, health checks and keys."""
+"""The views of Consul's services, health checks and keys, and of Eureka's applications."""
 
 import asyncio
 from collections.abc import Sequence
@@ -64,6 +64,11 @@ async def service(sources: Sources, query: Query) -> Context:
 async def checks(sources: Sources, query: Query) -> Context:
     found = sorted(await require(sources.catalog).checks(), key=lambda one: (_rank(one.status), one.service, one.name))
     return {"page": query.page(found, lambda check: f"{check.name} {check.service}")}
+
+
+async def applications(sources: Sources, query: Query) -> Context:
+    found = sorted(await require(sources.eureka).eureka_instances(), key=lambda one: (one.application, one.id))
+    return {"page": query.page(found, lambda one: f"{one.application} {one.id}")}
 
 
 async def consul_keys(sources: Sources, query: Query) -> Context | bytes:
