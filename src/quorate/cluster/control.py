@@ -107,7 +107,7 @@ class ControlServer:
         self._path_file = path_file
         self._clients: list[_Client] = []
         self._events: deque[dict[str, Any]] = deque(maxlen=_EVENTS_MAX)
-        """The latest faults and changes of role, for the console's timeline."""
+        """The latest faults, elections and changes of role, for the console's timeline."""
         self._paused: dict[str, object] = {}
         """The process that was paused last and has not been resumed, by member."""
         self._cuts: set[frozenset[str]] = set()
@@ -148,9 +148,9 @@ class ControlServer:
         for child in self._children.values():
             self._hang_up(child)
 
-    def record(self, member: str, what: str, *, fault: bool = False) -> None:
-        """Note a member's new role, or a fault. ``member`` may be a service, or empty if it concerns all."""
-        self._events.append({"time": time.time(), "member": member, "what": what, "fault": fault})
+    def record(self, member: str, what: str, *, fault: bool = False, election: bool = False) -> None:
+        """Note a new role, a fault or a partition's election. ``member`` may be a service, or empty for all."""
+        self._events.append({"time": time.time(), "member": member, "what": what, "fault": fault, "election": election})
 
     # ---- Clients
 

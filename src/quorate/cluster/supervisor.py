@@ -30,7 +30,7 @@ from quorate.common.text_table import table
 from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig, syscalls
-from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
+from quorate.runtime.process.sd_notify import ELECTING, ELECTION, FAULTS, SOCKET, WATCHDOG
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_TIMEOUT = 10 * SECOND
@@ -275,6 +275,8 @@ class Supervisor:
             name, _, value = line.partition("=")
             if name == "STATUS":
                 child.reported_role = value
+            elif name == ELECTION and self._control is not None:
+                self._control.record(child.name, value, election=True)
         if child.process is not None:
             self._set_role(child, child.reported_role)
 

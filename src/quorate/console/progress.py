@@ -1,4 +1,4 @@
-"""The epoch and lag of members. Each service defines them differently: see docs/guides/console.md."""
+"""The epoch and lag of members. Each service defines them differently, in its ``measure`` in the service table."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -91,6 +91,8 @@ def test_a_partitioned_kafka_leader(brokers: Cluster, mode: str) -> None:
             if safe or card["Lost"]:
                 break
         card.until(lambda: card["Failed or unknown"], "a write that the former leader rejects")
+        elected = re.compile(r">leader of quorate-writer-[\w-]+-0\b[^<]*</td>")
+        wait_until(lambda: bool(elected.search(shown(card.page))), TIMEOUT_S, "the new leader in the timeline")
         card.progress(safe=safe)
         card.stop()
         assert (card["Lost"] == 0) == safe

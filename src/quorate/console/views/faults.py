@@ -203,20 +203,23 @@ def _service_of(member: str) -> str:
 
 
 def lane(member: Mapping[str, Any], events: Sequence[Mapping[str, Any]], now: float, window: float) -> Context:
-    """Return a member's roles and faults during the last ``window`` seconds."""
+    """Return a member's roles, faults and elections during the last ``window`` seconds."""
 
     def percent(at: float) -> float:
         return round(min(max(100 - (now - at) / window * 100, 0), 100), 2)
 
     own = [event for event in events if event["member"] in (member["name"], _service_of(member["name"]), "")]
-    changes = [(percent(event["time"]), event["what"]) for event in own if not event["fault"]] or [(0, member["role"])]
+    roles = [event for event in own if not (event["fault"] or event.get("election"))]
+    changes = [(percent(event["time"]), event["what"]) for event in roles] or [(0, member["role"])]
     spans = [
         RoleSpan(role, start, max(round(end - start, 2), 0.3))
         for (start, role), (end, _) in pairwise([*changes, (100, "")])
         if end > 0
     ]
-    marks = [percent(event["time"]) for event in own if event["fault"] and event["time"] > now - window]
-    return {"member": member["name"], "spans": spans, "faults": marks}
+    recent = [event for event in own if event["time"] > now - window]
+    marks = [percent(event["time"]) for event in recent if event["fault"]]
+    elections = [(percent(event["time"]), event["what"]) for event in recent if event.get("election")]
+    return {"member": member["name"], "spans": spans, "faults": marks, "elections": elections}
 
 
 def with_delays(events: Sequence[Mapping[str, Any]]) -> list[Context]:

@@ -104,9 +104,11 @@ class KafkaProcess:
             if env.interception is not None:
                 from quorate.faults.interceptor import Injector
                 from quorate.faults.protocols.kafka import KafkaAdapter
+                from quorate.node.kafka.leader_reporter import LeaderReporter
 
                 adapter = partial(KafkaAdapter, {}, self.node.metadata.image)
                 Injector(env.interception).intercept((listener.port for listener in config.listeners), adapter)
+                self.node.metadata.listen(LeaderReporter(config.node_id, self._report_election))
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self._wait_for_space(full)
@@ -235,6 +237,11 @@ class KafkaProcess:
         if role != self._role:
             self._role = role
             self._env.report_role(role)
+
+    def _report_election(self, text: str) -> None:
+        # A node that is starting replays the elections of the past.
+        if self._serves and self._env.manager is not None:
+            self._env.manager.election(text)
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)

@@ -14,6 +14,8 @@ SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
 FAULTS = "QUORATE_FAULTS"
 """Quorate's own variable: a descriptor for injected faults, a space, and their first state (``runtime.net.faults``)."""
+ELECTION = "X_QUORATE_ELECTION"
+"""Quorate's own field of a report: the partitions that a broker has begun to lead. systemd ignores it."""
 _WATCHDOG_PID = "WATCHDOG_PID"
 ELECTING = "electing"
 """The role of a member that is not serving clients yet."""
@@ -45,6 +47,10 @@ class ServiceManager:
     def role(self, role: str) -> None:
         """Report that the process now serves in ``role``, or is not serving if the role is ELECTING."""
         self._notify(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
+
+    def election(self, text: str) -> None:
+        """Report an election that has not changed the process's role."""
+        self._notify(f"{ELECTION}={text}")
 
     def ready(self) -> None:
         """Report that the process has started, whatever its role is."""
