@@ -1,4 +1,4 @@
-# make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
+# make up          start three nodes of each service, and a console that injects faults (ARGS="--nodes 1 --port-base 2181")
 # make compile     compile all hot modules, which takes minutes; `make up` and .venv/bin/quorate then run this full build
 # make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --lang zh")
 # make test-unit   run the unit tests
@@ -56,7 +56,7 @@ $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 .NOTPARALLEL:
 
 up: bytecode
-	@exec $(BIN)/quorate up $(ARGS)
+	@exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
 	@exec $(BIN)/quorate demo $(ARGS)
