@@ -15,8 +15,8 @@ from pathlib import Path
 from setuptools import Distribution, setup
 from setuptools.command.build_py import build_py
 
-# docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins. No client of a service belongs
-# here: pip would replace the version that a project tests with.
+# docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
+# No client of a service belongs here: pip would replace the version that a project tests with.
 DEPENDENCIES = [
     "cramjam>=2.15",
     "dnspython>=2.7",

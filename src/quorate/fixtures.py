@@ -175,6 +175,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
             report.outcome, report.longrepr = "failed", failure
             item.stash[_FAILED] = True
     if report.failed and marks:
+        from quorate.cluster.unsupported_requests import explanations
+
         began = min(mark.time for mark in marks.values())
         faults = sorted(fault for cluster, mark in marks.items() for fault in cluster.faults if fault[0] >= mark.time)
         lines = [f"{at - began:8.3f} s  {what}" for at, what in faults]
@@ -184,6 +186,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
                 with path.open("rb") as file:
                     file.seek(size)
                     logged = file.read().decode("utf-8", "replace").splitlines()
+                if refused := explanations(logged):
+                    report.sections.append((f"requests that {name} does not serve", "\n".join(refused[:_LINES])))
                 if logged:
                     report.sections.append((f"log of {name}", "\n".join(logged[-_LINES:])))
 

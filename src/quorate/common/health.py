@@ -8,6 +8,8 @@ CLUSTER, LOG, MODE, LEADER, TERM, MEMBERS = "cluster id", "log", "mode", "leader
 
 KAFKA_REQUEST: Final = b"\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
 """An ApiVersions v3 request. Only this client software gets a node's health, as the name of a feature."""
+UNSUPPORTED_REQUEST: Final = "unsupported request: "
+"""In a broker's log, this precedes an explanation that ``quorate run`` and the fixtures show to the user."""
 ZOOKEEPER_ARGUMENT: Final = b" health\n"
 """The bytes after ``srvr`` that request a line with the health. Apache's servers ignore them."""
 MARKER: Final = "quorate_health="

@@ -96,6 +96,42 @@ def start() -> Iterator[Start]:
                         process.kill()
 
 
+UNSUPPORTED_CLIENTS = r"""
+import os, socket, sys
+from confluent_kafka import ShareConsumer
+os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
+servers = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+host, port = servers.split(":")
+for _ in range(3):
+    with socket.create_connection((host, int(port))) as connection:
+        connection.sendall(b"\0\0\0\x0d\0\1\0\3\0\0\0\1\0\3old")  # the header of Fetch version 3
+        try:
+            assert not connection.recv(1)
+        except ConnectionError:
+            pass
+consumer = ShareConsumer({"bootstrap.servers": servers, "group.id": "g", "client.id": "shared"})
+consumer.subscribe(["orders"])
+try:
+    while True:
+        consumer.poll(1)
+except Exception as error:
+    print(error, flush=True)
+sys.stdin.read()
+os._exit(0)
+"""
+
+
+def test_each_unsupported_client_is_explained_once_while_the_command_runs(start: Start) -> None:
+    run = start("--nodes", "1", "--", sys.executable, "-c", UNSUPPORTED_CLIENTS)
+    assert "not supported" in run.line()
+    assert run.process.stderr is not None
+    old, shared = (run.process.stderr.readline().decode() for _ in range(2))
+    assert old.startswith("quorate: the Kafka client 'old' sent Fetch version 3: Kafka 4 has dropped that version, ")
+    assert shared.startswith("quorate: the Kafka client 'shared' (confluent-kafka-python ")
+    assert "Quorate has no share groups" in shared
+    assert run.ended(b"") == (0, "", "")
+
+
 def test_parallel_runs_have_their_own_topics_and_settings(start: Start) -> None:
     script = 'echo "$KAFKA_BOOTSTRAP_SERVERS"; read status; "$@" topic list --json --timeout 120; exit $status'
     command = ("--", "sh", "-c", script, "sh", *QUORATE)

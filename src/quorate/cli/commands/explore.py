@@ -15,6 +15,7 @@ from typing import Final
 
 from quorate.cli import duration, interrupts, output
 from quorate.cli.commands import run as run_command
+from quorate.cluster import unsupported_requests
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import failures, report
 from quorate.explore.command import Command
@@ -108,4 +109,6 @@ def _cluster(
         os.makedirs(arguments.data_dir, exist_ok=True)
         data_dir = tempfile.mkdtemp(prefix="run-", dir=arguments.data_dir)
     with closing(run_command.start(arguments, names, data_dir)) as supervisor:
-        yield supervisor.data_dir, run_command.prepare(supervisor, arguments, warn)
+        environment = run_command.prepare(supervisor, arguments, warn)
+        with unsupported_requests.reported(supervisor.data_dir, warn):
+            yield supervisor.data_dir, environment

@@ -21,7 +21,7 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from quorate.cli import interrupts, logs, output, run_variables, up_options
-from quorate.cluster import discovery
+from quorate.cluster import discovery, unsupported_requests
 from quorate.cluster.control_client import ControlClient
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
@@ -105,7 +105,8 @@ def run(arguments: argparse.Namespace) -> int:
         except (QuorateError, OSError) as error:
             report(str(error))
             return NO_CLUSTER
-        return _execute(words, environment, signals, mask) or _check_rules(supervisor.data_dir)
+        with unsupported_requests.reported(supervisor.data_dir, report):
+            return _execute(words, environment, signals, mask) or _check_rules(supervisor.data_dir)
 
 
 def command(arguments: argparse.Namespace, name: str) -> list[str]:

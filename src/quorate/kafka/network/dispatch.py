@@ -13,6 +13,7 @@ from quorate.common.health import KAFKA_REQUEST, Health
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.network.unsupported import version_error
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
 
@@ -94,7 +95,7 @@ class Dispatcher:
         handler, oldest, newest = self._handlers.get(api, (None, 0, -1))
         if handler is None or not oldest <= header.version <= newest:
             if api != Api.API_VERSIONS:
-                raise RemoteProtocolError(f"{api.name} version {header.version} is not served")
+                raise RemoteProtocolError(version_error(request, oldest, newest))
             handler = self._unsupported
         elif api not in _SELF_DECODING:
             request.message = decode_request(header, request.frame, request.body_offset)

@@ -300,6 +300,11 @@ def consumer_group_heartbeat(session: Session) -> None:
         session.failure(**group, member_id="", **SUBSCRIBE)
 
 
+@case(Api.SHARE_GROUP_HEARTBEAT, 1, 1, compared=False)
+def share_group_heartbeat(session: Session) -> None:
+    session.failure(group_id=session.name, member_id="member", subscribed_topic_names=["events"])
+
+
 @case(Api.CONSUMER_GROUP_DESCRIBE, 0, 1)
 def consumer_group_describe(session: Session) -> None:
     session.id("events")

@@ -133,6 +133,7 @@ RULES: Final[dict[Api, Rule]] = {
     Api.LEAVE_GROUP: require(READ, GROUP, "group_id"),
     Api.CONSUMER_GROUP_HEARTBEAT: consumer_heartbeat,
     Api.CONSUMER_GROUP_DESCRIBE: describe_consumers,
+    Api.SHARE_GROUP_HEARTBEAT: _unchecked,  # It is always refused.
     Api.OFFSET_COMMIT: commit(transactional=False),
     Api.OFFSET_FETCH: fetch_offsets,
     Api.OFFSET_DELETE: delete_offsets,

@@ -241,6 +241,25 @@ ConsumerGroupHeartbeatResponse 0-1 flexible 0+
       topic_id uuid
       partitions [i32]
 
+ShareGroupHeartbeatRequest 1-1 flexible 0+
+  group_id string
+  member_id string
+  member_epoch i32
+  rack_id string? =null
+  subscribed_topic_names [string]? =null
+
+ShareGroupHeartbeatResponse 1-1 flexible 0+
+  throttle_time_ms i32
+  error_code i16
+  error_message string? =null
+  member_id string? =null
+  member_epoch i32
+  heartbeat_interval_ms i32
+  assignment {}? =null
+    topic_partitions [{}]
+      topic_id uuid
+      partitions [i32]
+
 ConsumerGroupDescribeRequest 0-1 flexible 0+
   group_ids [string]
   include_authorized_operations bool

@@ -14,6 +14,7 @@ from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.network.unsupported import share_group_heartbeat
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 FEATURE = "group.version"
@@ -41,7 +42,11 @@ class ConsumerGroupApis:
         self._shards = shards
 
     def handlers(self) -> dict[Api, Handler]:
-        return {Api.CONSUMER_GROUP_HEARTBEAT: self.heartbeat, Api.CONSUMER_GROUP_DESCRIBE: self.describe}
+        return {
+            Api.CONSUMER_GROUP_HEARTBEAT: self.heartbeat,
+            Api.CONSUMER_GROUP_DESCRIBE: self.describe,
+            Api.SHARE_GROUP_HEARTBEAT: share_group_heartbeat,
+        }
 
     def _check_enabled(self) -> None:
         if self._image.features.get(FEATURE, 0) < 1 or not self._settings.consumer_protocol:

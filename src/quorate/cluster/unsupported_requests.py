@@ -1,0 +1,52 @@
+"""Finds the lines in the brokers' logs that explain why a client's request was not served."""
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from quorate.cluster.data_dir import MEMBER_LOG
+from quorate.common.health import UNSUPPORTED_REQUEST
+from quorate.common.time_units import MILLISECOND, SECOND
+
+_POLL_INTERVAL: Final = 500 * MILLISECOND
+_MAX_LINES: Final = 10
+"""An application may give each of its clients another ID."""
+
+
+def explanations(lines: Iterable[str]) -> list[str]:
+    """Return the distinct explanations in these lines of a log."""
+    return list(dict.fromkeys(filter(None, (line.partition(UNSUPPORTED_REQUEST)[2] for line in lines))))
+
+
+@contextmanager
+def reported(data_dir: str, report: Callable[[str], None]) -> Iterator[None]:
+    """Report each explanation that is logged during the block once, and soon, because its client may never give up."""
+    offsets = {path: path.stat().st_size for path in Path(data_dir).glob(f"kafka/*/{MEMBER_LOG}")}
+    shown: set[str] = set()
+    ended = threading.Event()
+
+    def poll() -> None:
+        for path, offset in offsets.items():
+            with suppress(OSError), path.open("rb") as file:  # `quorate down` removes a temporary directory.
+                file.seek(offset)
+                lines, newline, _ = file.read().rpartition(b"\n")
+                offsets[path] += len(lines) + len(newline)
+                for text in explanations(lines.decode(errors="replace").splitlines()):
+                    if text not in shown and len(shown) < _MAX_LINES:
+                        shown.add(text)
+                        report(text)
+
+    def follow() -> None:
+        while not ended.wait(_POLL_INTERVAL / SECOND):
+            poll()
+
+    thread = threading.Thread(target=follow, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+        poll()
