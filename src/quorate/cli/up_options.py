@@ -127,7 +127,10 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
     for item in arguments.services.split(",") if arguments.services or not proxied else ():
         name, separator, text = item.strip().partition("=")
         if name not in SERVICES and name not in _PARTS:
-            raise UsageError(f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_PARTS})}")
+            raise UsageError(
+                f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_PARTS})}; "
+                f"the form is --services kafka=3,zookeeper{'' if re.search('[: ]', name) else _hint(name)}"
+            )
         count = _number(f"--services {name}", text, MAX_NODES) if separator else None
         service, *others = _PARTS.get(name, (name,))
         if count and named.get(service) not in (None, count):
@@ -154,7 +157,10 @@ def upstream(arguments: argparse.Namespace) -> dict[str, list[str]]:
     for item in arguments.upstream:
         name, _, addresses = item.partition("=")
         if name not in _PROXIED:
-            raise UsageError(f"--upstream: expected NAME=HOST:PORT with one of {', '.join(_PROXIED)}, found {name!r}")
+            raise UsageError(
+                f"--upstream: expected NAME=HOST:PORT with one of {', '.join(_PROXIED)}, found {name!r}; "
+                "for example --upstream kafka=localhost:9092"
+            )
         for address in _items([addresses]):
             if "/" in address or not is_host_port(address):
                 raise UsageError(f"--upstream {name}: expected HOST:PORT, found {address.rpartition('@')[2]!r}")
@@ -171,8 +177,17 @@ def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, 
     for item in _items(arguments.port):
         name, _, text = item.partition("=")
         name = "consul" if name == "registry" else name
+        if not text or not any(name in service.endpoints for service in SERVICES.values()):
+            port = next(iter(re.findall("[0-9]+", item)), "")
+            usual = [each for each in endpoints if each in item.lower() or str(_STANDARD_PORTS.get(each)) == port]
+            example = (usual or endpoints)[0]
+            raise UsageError(
+                f"--port {item}: expected NAME=PORT, "
+                f"such as --port {example}={port or _STANDARD_PORTS.get(example, 7000)}"
+                + (f"; the names are: {', '.join(endpoints)}" if len(endpoints) > 1 else "")
+            )
         if name not in endpoints:
-            raise UsageError(f"--port: {name!r} is not started, expected one of {', '.join(endpoints)}")
+            raise UsageError(f"--port: {name!r} is not started; add it to --services")
         found[name] = _number(f"--port {name}", text, _PORT_MAX)
     return found
 
@@ -192,10 +207,14 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
         option = f"--set {name}.{key}"
         if name in ALIASES:
             name, key = ALIASES[name], f"eureka.{key}" if name == "eureka" else key
+        if name not in SERVICES:
+            example = "kafka" if "kafka" in started else next(iter(started), "kafka")
+            form = _hint(name) or f", such as --set {example}.{name}.{key}=VALUE"
+            raise UsageError(f"{option}: expected SERVICE.KEY=VALUE{form}")
         if name in upstream(arguments):
             raise UsageError(f"{option}: {name} is upstream, and its settings are never changed")
         if name not in started:
-            raise UsageError(f"{option}: {name} is not started, expected one of {', '.join(started)}")
+            raise UsageError(f"{option}: {name} is not started; add it to --services")
         if name in ("sentinel", "redis"):
             key = key.lower()
         if re.fullmatch(SERVICES[name].managed, key):
@@ -239,7 +258,8 @@ def _resolve(option: str, host: str) -> str:
     with suppress(OSError, UnicodeError):
         if re.fullmatch(r"[\w.-]+", host, re.ASCII):
             return socket.gethostbyname(host)
-    raise UsageError(f"{option}: expected an IPv4 address, or a name that resolves to one, found {host!r}")
+    hint = "; --port NAME=PORT sets a port" if re.fullmatch(r"[\w.-]*:[0-9]+", host) else ""
+    raise UsageError(f"{option}: expected an IPv4 address, or a name that resolves to one, found {host!r}{hint}")
 
 
 def _main_address() -> str:
@@ -250,6 +270,12 @@ def _main_address() -> str:
         except OSError:
             return HOST
         return str(probe.getsockname()[0])
+
+
+def _hint(name: str) -> str:
+    from quorate.cli.suggestions import hint
+
+    return hint(name, [*SERVICES, *_PARTS])
 
 
 def _items(options: Iterable[str]) -> list[str]:

@@ -4,6 +4,7 @@ import argparse
 import pkgutil
 import shlex
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 from tests.support.commands import Commands
@@ -64,6 +65,11 @@ def test_actions_use_the_shared_verbs(name: str) -> None:
     [
         ("topci list", "topic", "quorate"),
         ("topics", "topic", "quorate"),
+        ("start", "up", "quorate"),
+        ("stop", "down", "quorate"),
+        ("consume orders", "topic consume", "quorate"),
+        ("fault partition kafka/1", "cut", "quorate fault"),
+        ("up -p 9092", "--port", "quorate up"),
         ("--verison", "--version", "quorate"),
         ("topic lsit", "list", "quorate topic"),
         ("kv gte key", "get", "quorate kv"),
@@ -79,6 +85,50 @@ def test_actions_use_the_shared_verbs(name: str) -> None:
 )
 def test_typo_gets_a_suggestion(line: str, suggestion: str, where: str) -> None:
     assert Commands().error(*line.split(), status=2).endswith(f"; did you mean {suggestion!r}? (see {where} --help)")
+
+
+@pytest.mark.parametrize(
+    ("line", "same"),
+    [
+        ("help", "--help"),
+        ("help topic create", "topic create --help"),
+        ("help run true", "run --help"),
+        ("topic help", "topic --help"),
+        ("down help", "down --help"),
+        ("version", "--version"),
+    ],
+)
+def test_help_and_version_are_also_words(line: str, same: str, capsys: pytest.CaptureFixture[str]) -> None:
+    def output(words: str) -> str:
+        with suppress(SystemExit):
+            assert main(words.split()) == 0
+        return capsys.readouterr().out
+
+    assert output(line) == output(same) != ""
+
+
+@pytest.mark.parametrize(
+    ("line", "form"),
+    [
+        ("run --set num.partitions=3 true", "such as --set kafka.num.partitions=VALUE"),
+        ("run --set kafak.num.partitions=3 true", "did you mean 'kafka'?"),
+        ("run --port 9092 true", "such as --port kafka=9092"),
+        ("run --services kafka,zookeeper --port 2181:2181 true", "such as --port zookeeper=2181"),
+        ("run --port kafka true", "such as --port kafka=9092"),
+        ("run --services kafka:3 true", "--services kafka=3,zookeeper"),
+        ("run --upstream localhost:9092 true", "--upstream kafka=localhost:9092"),
+        ("run --topic orders 3 -- true", "--topic orders:3 -- COMMAND"),
+        ("up --port kafka 9092", "expected --port NAME=PORT"),
+        ("up kafka", "for example: quorate up --services kafka"),
+        ("up --timeout 30s", "expected --timeout SECONDS as a number without a unit"),
+        ("up --data-dir", "expected --data-dir DIR"),
+        ("topic create orders 3", "for example: quorate topic create orders --partitions 3"),
+        ("fault wait", "expected quorate fault wait ID"),
+        ("kafka start", "`quorate up` starts a local cluster"),
+    ],
+)
+def test_a_usage_error_shows_the_right_form(line: str, form: str) -> None:
+    assert form in Commands().error(*line.split(), status=2)
 
 
 @pytest.mark.parametrize(

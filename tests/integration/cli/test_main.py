@@ -42,7 +42,7 @@ def test_help_names_every_command() -> None:
         (["up", "--data-dir", "/usr"], "the data folder /usr is not empty and was not made by quorate"),
         (["up", "--services", "kafka=6"], "--services kafka: expected a number from 1 to 5, found '6'"),
         (["up", "--services", "consul=1,registry=3"], "--services: consul is given both 1 and 3 members"),
-        (["up", "--services", "kv", "--port", "kafka=1"], "--port: 'kafka' is not started, expected one of kv"),
+        (["up", "--services", "kv", "--port", "kafka=1"], "--port: 'kafka' is not started; add it to --services"),
         (["up", "--set", "kafka"], "--set number 1 is invalid, expected SERVICE.KEY=VALUE"),
         (["up", "--set", "kafka.node.id=7"], "--set kafka.node.id: `quorate up` manages this setting"),
         (["up", "--services", "kv", "--set", "kafka.a=1"], "--set kafka.a: kafka is not started"),

@@ -5,6 +5,8 @@ its completion and the suggestions follow from these two.
 """
 
 import argparse
+import os
+import re
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -170,6 +172,7 @@ _FIRST_EXAMPLES = (
     "topic consume orders",
     "down",
 )
+_WORD = r"\w+"
 
 
 class Command(Protocol):
@@ -189,13 +192,24 @@ class _Parser(argparse.ArgumentParser):
         """Reject unknown arguments here, because an outer parser does not know an action's options."""
         self._words = args
         arguments, unknown = super().parse_known_args(args, namespace)
+        if unknown == list(args) == ["help"]:
+            self._help()
         if unknown:
-            self._fail(f"unrecognized arguments: {' '.join(unknown)}{self._option_hint(unknown)}")
+            hint = self._option_hint(unknown) or self._value_hint(unknown[0]) or self._example()
+            self._fail(f"unrecognized arguments: {' '.join(unknown)}{hint}")
         return arguments, unknown
 
     def error(self, message: str) -> NoReturn:
         # argparse reports that an option is missing before it reports the typo that has caused this.
-        self._fail(message + (self._option_hint(self._words) if "required" in message else ""))
+        if "required" in message:
+            message += self._option_hint(self._words) or self._example()
+        elif match := re.fullmatch(r"argument (?:\S+/)?(\S+): expected one argument", message):
+            message = f"{match[1]} needs a value, expected {self._form(self._option_string_actions[match[1]])}"
+        self._fail(message)
+
+    def _help(self) -> NoReturn:
+        self.print_help()
+        self.exit()
 
     def _fail(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see {self.prog} --help)")
@@ -211,10 +225,48 @@ class _Parser(argparse.ArgumentParser):
                 return suggestion
         return ""
 
+    def _value_hint(self, word: str) -> str:
+        """Return the form of the option that ``word`` was meant to continue, as in ``--port kafka 9092``."""
+        at = self._words.index(word) if word in self._words else 0
+        action = self._option_string_actions.get(self._words[at - 2]) if at > 1 and word[:1] != "-" else None
+        return f"; expected {self._form(action)}" if action and re.search("[=,:]", str(action.metavar or "")) else ""
+
+    def _form(self, action: argparse.Action) -> str:
+        """Return how an argument is written, such as ``--port NAME=PORT``."""
+        value = action.metavar or "|".join(map(str, action.choices or ())) or action.dest.upper()
+        return " ".join([*action.option_strings[-1:], str(value)])
+
+    def _example(self) -> str:
+        """Return the example that has most in common with the typed words, or else the positional arguments."""
+        typed = set(re.findall(_WORD, " ".join(self._words)))
+        if examples := self._examples():
+            return f"; for example: quorate {max(examples, key=lambda one: len(typed & {*re.findall(_WORD, one)}))}"
+        forms = [
+            f"[{self._form(action)}]" if action.nargs in ("?", "*") else self._form(action)
+            for action in self._get_positional_actions()
+        ]
+        return f"; expected {' '.join([self.prog, *forms])}"
+
+    def _examples(self) -> list[str]:
+        _, *path = self.prog.split()
+        return [example for example in COMMANDS[path[0]][1:] if example.split()[: len(path)] == path]
+
+    def _get_value(self, action: argparse.Action, text: str) -> Any:
+        try:
+            return super()._get_value(action, text)
+        except argparse.ArgumentError:
+            if action.type not in (int, float):
+                raise
+            number = "a whole number" if action.type is int else "a number"
+            unit = " without a unit" if text[:1].isdigit() and text[-1:].isalpha() else ""
+            self._fail(f"invalid value {text!r}, expected {self._form(action)} as {number}{unit}")
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.choices is not None and isinstance(value, str) and value not in action.choices:
             from quorate.cli.suggestions import hint
 
+            if value == "help" and not action.option_strings:
+                self._help()
             if suggestion := hint(value, [str(choice) for choice in action.choices]):
                 self._fail(f"invalid choice: {value!r}{suggestion}")
         super()._check_value(action, value)
@@ -231,13 +283,14 @@ class _Parser(argparse.ArgumentParser):
         return counts
 
     def format_help(self) -> str:
-        _, *path = self.prog.split()
-        examples = [example for example in COMMANDS[path[0]][1:] if example.split()[: len(path)] == path]
-        return super().format_help() + _section("examples", [f"quorate {example}" for example in examples])
+        return super().format_help() + _section("examples", [f"quorate {example}" for example in self._examples()])
 
 
 class _RootParser(_Parser):
     """The parser of a command line that does not start with a command."""
+
+    def _examples(self) -> list[str]:
+        return list(_FIRST_EXAMPLES)
 
     def format_help(self) -> str:
         width = max(map(len, COMMANDS))
@@ -248,7 +301,7 @@ class _RootParser(_Parser):
         return (
             "usage: quorate [--help] [--version] COMMAND ...\n\nCoordination services for distributed systems.\n"
             + "".join(groups)
-            + _section("examples", [f"quorate {example}" for example in _FIRST_EXAMPLES])
+            + _section("examples", [f"quorate {example}" for example in self._examples()])
             + "\nSee `quorate COMMAND --help` for a command's options and examples.\n"
         )
 
@@ -284,10 +337,20 @@ def parser_of(name: str) -> argparse.ArgumentParser:
 
 def dispatch(words: Sequence[str]) -> int:
     """Parse the arguments, run the subcommand, and return its exit status."""
-    if not words or words[0] not in COMMANDS:
-        root_parser().parse_args(words)
+    name, *rest = words or [""]
+    if name == "help" and rest:
+        if rest[0] not in COMMANDS:
+            root_parser().parse_args(rest)
+        else:
+            # Only parse: a command such as `run` takes --help for a word of the program that it runs.
+            (parser := parser_of(rest[0])).parse_args([*rest[1:], "--help"])
+            parser.print_help()
+            return 0
+    if name not in COMMANDS:
+        root_parser().parse_args(["--version"] if name == "version" else words)
         raise UsageError("the command must be the first argument (see quorate --help)")
-    name, *rest = words
+    if name in _GROUPS["servers"] and rest == ["start"] and not os.path.exists("start"):
+        raise UsageError(f"`quorate up` starts a local cluster; to run one server, use quorate {COMMANDS[name][1]}")
     return _load(name).run(parser_of(name).parse_args(rest))
 
 

@@ -113,11 +113,27 @@ def command(arguments: argparse.Namespace, name: str) -> list[str]:
     """Return the command's words, or none after reporting that its program is missing. Raises UsageError."""
     words: list[str] = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
     if not words:
-        raise UsageError(f"a command to run is missing (see quorate {name} --help)")
+        raise UsageError(f"a command to run is missing, as in quorate {name} -- pytest (see quorate {name} --help)")
     if shutil.which(words[0]) is None and not (os.sep in words[0] and os.path.exists(words[0])):
-        report(f"{words[0]}: there is no such command")
+        if words is arguments.words and "--" in words:
+            raise UsageError(
+                f"{words[0]!r} is neither an option nor a command, expected for example "
+                f"quorate {name} --services kafka,zookeeper --topic orders:3 -- COMMAND"
+            )
+        report(f"{words[0]}: there is no such command{_command_hint(words[0])}")
         return []
     return words
+
+
+def _command_hint(program: str) -> str:
+    """Return the right form for what only a shell would run."""
+    if re.match(r"\w+=", program):
+        return "; to set a variable, use --env NAME=VALUE"
+    if " " in program:
+        return "; give its words without quotes, or use sh -c"
+    if os.path.isfile(program):
+        return f"; for this file, use ./{program}, or name the program that runs it"
+    return ""
 
 
 def start(arguments: argparse.Namespace, names: Collection[str], data_dir: str | None) -> SupervisorProcess:
