@@ -12,6 +12,8 @@ theme:
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
 
+extra_css: [stylesheets/site.css]
+
 validation:
   omitted_files: warn
   absolute_links: warn
