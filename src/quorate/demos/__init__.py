@@ -3,7 +3,8 @@
 A demo shows what goes wrong without the mechanism, the mechanism at work, and a fault. It starts real processes with
 ``quorate.testing``, uses ordinary clients, and checks every claim that it prints.
 
-Each module has a function ``run(demo)``. ``narration`` prints for it, and ``zh.toml`` has the Chinese texts.
+Each module has a function ``run(demo)``. ``narration`` writes its output, ``pager`` shows that, and ``zh.toml`` has the
+Chinese texts.
 """
 
 from typing import Final, NamedTuple

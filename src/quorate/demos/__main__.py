@@ -38,7 +38,4 @@ def main(result_file: Path) -> int:
 
 if __name__ == "__main__":
     # After a failure, the threads of clients may still be retrying. The parent ends all processes that are left.
-    try:
-        os._exit(main(Path(sys.argv[1])))
-    except BrokenPipeError:
-        os._exit(1)
+    os._exit(main(Path(sys.argv[1])))

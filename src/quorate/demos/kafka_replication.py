@@ -75,7 +75,7 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
         topic.flush()
     acknowledged, ends = topic.show()
     if topic.acks == "all":
-        demo.check(acknowledged < max(ends), "The leader has records that it does not acknowledge")
+        demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
     demo.fault(leader, "the leader is killed with SIGKILL")
     leader.kill()
     demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
@@ -93,7 +93,10 @@ def run(demo: Demo) -> None:
         kafka = cluster.kafka
 
         demo.part("Without it: acks=1 does not wait for the followers")
-        demo.say("The brokers 1, 2 and 3 each have a replica. A producer sends {count} records at a time.", count=BATCH)
+        demo.say("A producer sends {count} records at a time to the topic clicks.", count=BATCH)
+        demo.say("With acks=1, the leader acknowledges a record as soon as it has the record itself.")
+        demo.say("The log ends are the numbers of records in the replicas on the brokers 1, 2 and 3.")
+        demo.say("The ISR lists the in-sync replicas. The lowest log end among them is the high watermark.")
         topic = Topic(demo, kafka, "clicks", acks=1)
         topic.send()
         topic.flush()
@@ -104,21 +107,21 @@ def run(demo: Demo) -> None:
         demo.anomaly(found["present"] < found["count"], "{count} acknowledged, but only {present} present", **found)
 
         demo.part("The mechanism: acks=all waits until the high watermark has passed the record")
-        demo.say("The high watermark is the lowest log end among the in-sync replicas (the ISR).")
+        demo.say("On the topic orders, the leader acknowledges a record only when the whole ISR has it.")
         topic = Topic(demo, kafka, "orders", acks="all")
         topic.send()
         topic.flush()
         topic.show()
-        demo.say("A follower that stops fetching holds it back, until that follower leaves the ISR.")
+        demo.say("A follower that stops fetching holds the high watermark back, until it leaves the ISR.")
         follower = next(broker for broker in kafka.followers if broker != kafka.leader_of("orders"))
         demo.fault(follower, "is cut off from the other members")
         kafka.cut(follower)
         topic.send()
         acknowledged, ends = topic.show()
-        demo.check(acknowledged < max(ends), "The leader has records that it does not acknowledge")
+        demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
         topic.flush()
         acknowledged, ends = topic.show()
-        text = "{count} acknowledged, although one replica has only {least}"
+        text = "Writes go on: {count} acknowledged, while the replica outside the ISR has {least}"
         demo.check(acknowledged > min(ends), text, count=acknowledged, least=min(ends))
         kafka.heal()
         topic.await_replicas()

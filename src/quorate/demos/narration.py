@@ -30,7 +30,9 @@ Value = TypeVar("Value")
 LANGUAGES: Final = ("en", "zh")
 TIMEOUT: Final = 1 * MINUTE
 """The time limit for anything that a demo waits for. A busy machine needs far longer than an idle one."""
-BOLD, DIM, RED, GREEN, CYAN = "1", "2", "31", "32", "36"
+BOLD, DIM, RED, GREEN, YELLOW, CYAN = "1", "2", "31", "32", "33", "36"
+EXPLANATION: Final = "\f"
+"""The prefix of a line that introduces the events after it. The pager removes it."""
 
 _POLL_INTERVAL: Final = 20 * MILLISECOND
 _LOG_LINE: Final = re.compile(
@@ -58,9 +60,8 @@ def translate(language: str, text: str, /, **values: object) -> str:
 
 
 def styled(text: str, style: str) -> str:
-    """Return ``text`` in one of the styles, if standard output is a terminal that takes colors."""
-    colors = style and sys.stdout.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
-    return f"\x1b[{style}m{text}\x1b[0m" if colors else text
+    """Return ``text`` in one of the styles. The pager removes them unless the terminal takes colors."""
+    return f"\x1b[{style}m{text}\x1b[0m"
 
 
 @dataclass
@@ -85,13 +86,11 @@ class Demo:
     def part(self, title: str) -> None:
         """Begin the next of the three parts."""
         self._parts += 1
-        self._print("\n" + styled(f"{self._parts}. {translate(self.language, title)}", BOLD))
+        self._print(EXPLANATION, EXPLANATION + styled(f"{self._parts}. {translate(self.language, title)}", BOLD))
 
     def say(self, text: str, /, **values: object) -> None:
-        """Explain the next step. In a terminal, leave time to read it."""
-        self._print(f"   {translate(self.language, text, **values)}")
-        if sys.stdout.isatty():
-            time.sleep(0.9)
+        """Explain the next step, or a term that it uses for the first time."""
+        self._print(f"{EXPLANATION}   {translate(self.language, text, **values)}")
 
     def event(self, source: "str | Member", text: str, /, **values: object) -> None:
         """Print something that has just happened to a client or a member."""
@@ -109,6 +108,10 @@ class Demo:
     def anomaly(self, observed: bool, text: str, /, **values: object) -> None:
         """Report the damage that the mechanism prevents. Raises CheckFailedError unless it was ``observed``."""
         self._verdict(observed, "✗", RED, translate(self.language, text, **values))
+
+    def state(self, observed: bool, text: str, /, **values: object) -> None:
+        """Report an intermediate state, which is no result yet. Raises CheckFailedError unless it was ``observed``."""
+        self._verdict(observed, "•", YELLOW, translate(self.language, text, **values))
 
     def check(self, holds: bool, text: str, /, **values: object) -> None:
         """Report a guarantee. Raises CheckFailedError unless it ``holds``."""
@@ -187,8 +190,6 @@ class Demo:
         if not expected:
             raise CheckFailedError(translate(self.language, "this statement does not hold: {text}", text=text))
         self.result = text
-        if not mark.encode(sys.stdout.encoding, "ignore"):
-            mark = "[ok]" if style == GREEN else "[!]"
         self._print(f"   {styled(f'{mark} {text}', style)}")
 
     def _print(self, *lines: str) -> None:
@@ -208,12 +209,8 @@ def until_killed(function: Callable[..., None], *arguments: object) -> None:
 
 
 def _write(*lines: str) -> None:
-    try:
-        sys.stdout.writelines(f"{line}\n" for line in lines)
-        sys.stdout.flush()
-    except BrokenPipeError:
-        # The reader has exited. ``quorate demo`` notices that too, and cleans up.
-        os.kill(os.getpid(), signal.SIGKILL)
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    sys.stdout.flush()
 
 
 class _Log:

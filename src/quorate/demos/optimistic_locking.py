@@ -56,6 +56,7 @@ def run(demo: Demo) -> None:
         demo.anomaly(found["total"] < found["made"], "{made} increments, but the counter is {total}", **found)
 
         demo.part("The mechanism: write only if the version is still the one that was read")
+        demo.say("Each key has a version, which the store increases with every write.")
         demo.say("Two clients both read the counter before either writes.")
         kv.delete("counter")
         kv.put("counter", b"0")

@@ -91,7 +91,7 @@ def run(demo: Demo) -> None:
         found = count(1, NAIVE_TOPIC)
         lost = (found["orders"], found["events"]) == (1, 0)
         demo.anomaly(lost, "A dual write: {orders} order in the database, {events} events in Kafka", **found)
-        demo.say("The next event is sent. The consumer dies before it commits its offset, and starts again.")
+        demo.say("The next event is sent. The consumer dies before it commits its offset (its position), and restarts.")
         shop.order(2)
         kafka.produce(NAIVE_TOPIC, '{"item": "apples"}', key="2")
         until_killed(shop.ship, True)
@@ -100,6 +100,8 @@ def run(demo: Demo) -> None:
         demo.anomaly(found["shipments"] == 2, "A duplicate: {orders} order, {shipments} shipments", **found)
 
         demo.part("The mechanism: the event commits with the order, and its id with the shipment")
+        demo.say("The outbox is a table of events that are still to be sent. A relay publishes them to Kafka.")
+        demo.say("The inbox is a table with the ids of the events that the consumer has handled.")
         shop = Shop(demo, database, kafka.hosts, safe=True)
         shop.order(3, cancel=True)
         shop.order(4)

@@ -11,18 +11,20 @@ SENT = r"to member (?P<to>\d): {} ballot (?P<ballot>[\d.]+)"
 ELECTION = {
     SENT.format("Prepare"): "Prepare   ballot {ballot}: will you follow me?",
     SENT.format("Promise") + r".* last (?P<last>\d+)": (
-        "Promise   ballot {ballot}: no lower one from now on; my log ends at {last}"
+        "Promise   ballot {ballot}: I reject lower ballots; my log ends at entry {last}"
     ),
     r"leading, ballot (?P<ballot>\S+)": "has a majority, and leads in ballot {ballot}",
     r"no leader": "has no leader",
 }
 REPLICATION = {
-    SENT.format("Accept") + r", index (?P<first>\d+)": "Accept    ballot {ballot}, entry {first}",
+    SENT.format("Accept") + r", index (?P<first>\d+)": "Accept    ballot {ballot}, entry {first}: store this write",
     SENT.format("Accepted") + r", last (?P<last>\d+)": "Accepted  ballot {ballot}, entry {last} is on my disk",
     SENT.format("AcceptSync") + r", index (?P<first>\d+)": (
-        "AcceptSync ballot {ballot}: replace your log from entry {first} on"
+        "AcceptSync ballot {ballot}: make your log equal to mine from entry {first} on"
     ),
-    SENT.format("Nack") + r", promised (?P<promised>\S+)": "Nack      ballot {ballot}: I have promised {promised}",
+    SENT.format("Nack") + r", promised (?P<promised>\S+)": (
+        "Nack      ballot {ballot}: rejected, because I have promised {promised}"
+    ),
 }
 CUT_OFF = {  # OLD is the number of the member that is cut off.
     r"to member (?P<to>\d): Accept ballot (?P<ballot>\d+\.OLD), index": "Accept    ballot {ballot}: does not arrive",
@@ -44,7 +46,8 @@ def run(demo: Demo) -> None:
     demo.anomaly(len(owners) > 1, "The seat has {count} owners", count=len(owners))
 
     demo.part("The mechanism: a majority elects a leader, and a majority accepts each value")
-    demo.say("Three members start. Phase 1 is needed only once for each leader.")
+    demo.say("Three members start. In phase 1, one sends Prepare, and it leads when a majority responds with Promise.")
+    demo.say("A ballot numbers an attempt to lead: 2.3 is round 2, by member 3. The higher ballot wins.")
     members = Kv(3, config={"kv.election_timeout_ms": 2000})  # slow enough to watch
     with Cluster(kv=members, log_level="debug") as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as kv:
         store, chosen = cluster.kv, {}
@@ -66,7 +69,8 @@ def run(demo: Demo) -> None:
 
         with demo.following(store, ELECTION, until=["Prepare", "Promise"], history=True):
             book(kv, "seat/0", b"driver")
-        demo.say("Phase 2 runs for each write. Two of three members are enough.")
+        demo.say("In phase 2, the leader sends each write in an Accept, as the next entry of the log.")
+        demo.say("The write is chosen, which means final, when two of the three members have accepted it.")
         with demo.following(store, REPLICATION, until=["Accept ", "Accepted"]):
             book(kv, "seat/7", b"alice")
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/7")
@@ -77,6 +81,7 @@ def run(demo: Demo) -> None:
 
         demo.part("A fault: the leader is cut off from the other members")
         demo.say("The old leader still gets a write for seat 8, but it is now a minority.")
+        demo.say("A new leader's first Accept is an AcceptSync, which also replaces entries that differ from its own.")
         old = store.leader
         lost = {pattern.replace("OLD", old.name[-1]): text for pattern, text in CUT_OFF.items()}
         with demo.following(store, lost | ELECTION | REPLICATION, until=["Promise", "leading"]):
@@ -88,6 +93,7 @@ def run(demo: Demo) -> None:
                 demo.event("client", "the write of {key} has no majority, and times out", key="seat/8")
             new = store.leader
         demo.say("The majority goes on, and gives seat 8 to Bob. Then the network is repaired.")
+        demo.say("If the old leader still sends its old ballot, the others refuse it with a Nack.")
         with Client(new.address, timeout=TIMEOUT / SECOND) as majority:
             book(majority, "seat/8", b"bob")
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")

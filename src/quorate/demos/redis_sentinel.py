@@ -24,7 +24,8 @@ FAILOVER = {
     r"\+elected-leader": "+elected-leader: has a majority, and runs the failover",
     r"\+promoted-slave slave \S+ (?P<name>\S+)": "+promoted-slave: {name} is now the master",
     r"\+slave-reconf-done slave \S+ (?P<name>\S+)": "+slave-reconf-done: {name} follows the new master",
-    r"(?P<event>\+tilt|-failover-abort\S+)": "{event}: the failover must wait",
+    r"\+tilt": "+tilt: was stalled, distrusts its timers, and starts no failover for 30 s",
+    r"(?P<event>-failover-abort\S+)": "{event}: gives up this attempt, and another one follows",
     r"\+switch-master \w+ \S+ (?P<name>\S+)": "+switch-master: sends clients to {name}",
 }
 BATCH = 100
@@ -89,7 +90,8 @@ def run(demo: Demo) -> None:
     demo.anomaly(found["present"] != found["count"], "{count} acknowledged, but only {present} present", **found)
 
     demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
-    demo.say("The client counts a write as done only when WAIT, on the same connection, reports it on both replicas.")
+    demo.say("The command WAIT reports how many replicas have received the writes of its connection.")
+    demo.say("The client counts a write as done only when both replicas have it.")
     with deployment() as (sentinels, client):
         names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
         for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
@@ -105,6 +107,8 @@ def run(demo: Demo) -> None:
         break_replication(demo, sentinels, client)
         confirmed += BATCH * confirm(demo, orders(client, BATCH), 2, 0.2)
         master = sentinels.master
+        demo.say("Names that begin with + are events in the sentinels' logs, which call a replica a slave.")
+        demo.say("An epoch numbers an election. Each sentinel votes once in it, so it has at most one winner.")
         sentinels.delay(5)  # The logs have milliseconds. This keeps a request and its reply apart.
         with demo.following(
             sentinels, FAILOVER, until=["+odown", "+elected-leader", "+slave-reconf-done"], names=names

@@ -99,8 +99,10 @@ def run(demo: Demo) -> None:
         demo.anomaly(failed > 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
 
         demo.part("The mechanism: ephemeral znodes, and a watch on their parent")
+        demo.say("A znode is an entry in ZooKeeper. An ephemeral one ends with the session of the client that made it.")
+        demo.say("Each instance creates one. A caller, the watcher, is notified when their list changes.")
         demo.say(
-            "An instance stays listed until its session has been silent for {seconds} s.",
+            "The dead web-1 stays listed until its session has been silent for {seconds} s.",
             seconds=SESSION_TIMEOUT // SECOND,
         )
         watched: list[str] = []

@@ -4,7 +4,8 @@ Each bank is a separate key-value store. A third store, with three members, hold
 """
 
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +14,8 @@ from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 from quorate.transactions import AbortedError, Branch, Kv, Participant, Postgres, VotedNoError
+from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 
 
@@ -47,6 +50,28 @@ class Ledger(Narrated, Postgres):
     """The optional third participant."""
 
 
+class NarratedLog(KvLog):
+    """Prints each decision. Its process dies "before" or "after" it writes one, if ``crash`` says so."""
+
+    def __init__(self, demo: Demo, client: Client, crash: str) -> None:
+        super().__init__(client, f"demo-{demo.id}")
+        self.demo, self.crash = demo, crash
+        self.printed = False  # Recovery proposes its ABORT once for each participant.
+
+    def decide(self, record: DecisionRecord, attached_writes: Any = None) -> Generator[Any, Any, DecisionRecord]:
+        if self.crash == "before":
+            self.demo.die("coordinator")
+        stored = yield from super().decide(record, attached_writes)
+        if stored.decision is Decision.COMMIT:
+            self.demo.event("coordinator", "has written COMMIT to the replicated log: all voted yes")
+        elif not self.printed:
+            self.printed = True
+            self.demo.event("coordinator", "has written ABORT to the replicated log: no decision came in time")
+        if self.crash == "after":
+            self.demo.die("coordinator")
+        return stored
+
+
 @dataclass
 class Program:
     """The application, with the addresses of the three stores."""
@@ -56,23 +81,18 @@ class Program:
     bank_b: str
     decisions: str
 
-    def coordinator(self, crash: str = "") -> Coordinator:
-        """Return a coordinator that dies "before" or "after" it writes a decision, if ``crash`` says so."""
-        seen: set[tuple[str, str]] = set()
-
-        def watch(when: str, step: str) -> None:
-            if (when, step) == ("after", "log: decide") and (when, step) not in seen:
-                self.demo.event("coordinator", "has written the decision to the replicated log")
-            seen.add((when, step))
-            if (crash, "log: decide") in seen:
-                self.demo.die("coordinator")
-
+    @contextmanager
+    def coordinator(self, crash: str = "") -> Iterator[Coordinator]:
+        """Run a coordinator. ``crash`` is that of ``NarratedLog``."""
         participants: list[Narrated] = [Bank("bank-a", self.bank_a), Bank("bank-b", self.bank_b)]
         if self.demo.postgres:
             participants.append(Ledger("postgres", self.demo.postgres))
         for participant in participants:
             participant.demo = self.demo
-        return Coordinator(self.decisions, participants, space=f"demo-{self.demo.id}", sweep_every=None, watch=watch)
+        with Client(self.decisions) as store:
+            log = NarratedLog(self.demo, store, crash)
+            with Coordinator(log, participants, space=f"demo-{self.demo.id}", sweep_every=None) as coordinator:
+                yield coordinator
 
     def transfer(
         self, crash: str = "", timeout: float = TIMEOUT / SECOND, meanwhile: Callable[[], object] = object
@@ -127,7 +147,9 @@ def run(demo: Demo) -> None:
 
         def check_in_doubt() -> None:
             locked = sum(len(bank.coordinator.held()) for bank in (bank_a, bank_b))
-            demo.check(locked == 2, "The transaction is in doubt: {count} banks keep their locks", count=locked)
+            demo.state(
+                locked == 2, "In doubt: {count} banks do not know the outcome, and keep their locks", count=locked
+            )
 
         demo.part("Without it: two separate writes")
         demo.say("Alice has 100 at bank-a, and Bob has 100 at bank-b. A program moves 30 to Bob.")
@@ -140,14 +162,15 @@ def run(demo: Demo) -> None:
 
         demo.part("The mechanism: first all participants vote, and then all follow one decision")
         demo.say("Both have 100 again. The same transfer is now one transaction.")
+        demo.say("A coordinator asks each bank for its vote with PREPARE, and then sends COMMIT or ROLLBACK to all.")
         program.transfer()
         check(1, "Committed at both banks: Alice {alice} + Bob {bob} = {total}")
         demo.say("During the next transfer, another client writes to Bob's account.")
         try:
             program.transfer(meanwhile=lambda: bank_b.put("bob", b"130"))
         except AbortedError:
-            demo.event("coordinator", "raises AbortedError")
-        check(1, "One no aborted it at both banks: Alice {alice} + Bob {bob} = {total}")
+            demo.event("coordinator", "has aborted, because one voted no; the program gets AbortedError")
+        check(1, "Aborted at both banks: Alice {alice} + Bob {bob} = {total}")
 
         demo.part("A fault: the coordinator dies after the votes")
         demo.say("It dies before its decision. A participant that voted yes may not decide alone.")
@@ -159,5 +182,6 @@ def run(demo: Demo) -> None:
         demo.say("The next coordinator dies after its decision, before any participant knows it.")
         until_killed(program.transfer, "after")
         check_in_doubt()
+        demo.say("Another process finds COMMIT in the log, and finishes the transaction at once.")
         program.recover()
         check(2, "Recovery committed it at both banks: Alice {alice} + Bob {bob} = {total}")

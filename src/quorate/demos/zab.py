@@ -12,9 +12,9 @@ from quorate.testing import Cluster
 
 # These lines are in the members' debug logs. A zxid is the leader's epoch, followed by a counter of eight digits.
 BROADCAST = {
-    r"member (?P<to>\d): PROPOSAL (?P<zxid>\S+)": "PROPOSAL {zxid}",
+    r"member (?P<to>\d): PROPOSAL (?P<zxid>\S+)": "PROPOSAL {zxid}: store this write",
     r"member (?P<to>\d): ACK (?P<zxid>\S+)": "ACK      {zxid}: it is on my disk",
-    r"member (?P<to>\d): COMMIT (?P<zxid>\S+)": "COMMIT   {zxid}: a majority has it",
+    r"member (?P<to>\d): COMMIT (?P<zxid>\S+)": "COMMIT   {zxid}: a majority has it, so apply it",
 }
 ELECTION = {
     r"Notification LOOKING round \d+ vote (?P<vote>\d) \(epoch \d+, (?P<zxid>\w+)": (
@@ -66,6 +66,8 @@ def run(demo: Demo) -> None:
         ensemble = cluster.zookeeper
         old = ensemble.leader
         demo.say("A client writes through a follower, which passes the request to {leader}.", leader=old.name)
+        demo.say("The leader numbers each write with a zxid: 0x100000002 is epoch 1, write 2, in hexadecimal.")
+        demo.say("The epoch counts the leaders, so a new leader's zxids are higher than all earlier ones.")
         with connect(ensemble.followers[0].address) as zk:
             zk.sync("/")
             with demo.following(ensemble, BROADCAST, until=["PROPOSAL", "ACK", "COMMIT"]):
@@ -80,7 +82,10 @@ def run(demo: Demo) -> None:
             write(range(WRITES // 2))
 
             demo.part("A fault: the leader dies")
-            demo.say("The others elect the member with the newest history. It begins a new epoch.")
+            demo.say(
+                "The others elect the member with the highest zxid, or among equals the one with the highest number."
+            )
+            demo.say("It proposes a new epoch with LEADERINFO, and a majority must agree with ACKEPOCH.")
             with demo.following(ensemble, ELECTION, until=["Notification", "LEADING, epoch"]):
                 demo.fault(old, "the leader is killed with SIGKILL")
                 old.kill()

@@ -1,6 +1,7 @@
 """``quorate demo``: every demo shows its point, and leaves nothing behind however it ends."""
 
 import os
+import pty
 import re
 import signal
 import subprocess
@@ -33,7 +34,7 @@ def running_in(folder: str) -> list[str]:
 
 
 @contextmanager
-def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen[str]"]:
+def demo(*arguments: str, locale: str = "C.UTF-8", terminal: int | None = None) -> Iterator["subprocess.Popen[str]"]:
     """Start the command as a terminal's job. Afterwards, check that it has left no file and no process."""
     # pytest's own folders have paths that are too long for unix sockets, so the demo would not use them.
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
@@ -41,7 +42,8 @@ def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen
             [sys.executable, "-m", "quorate", "demo", *arguments],
             cwd=folder,
             env={**os.environ, "TMPDIR": folder, "LANGUAGE": "", "LC_ALL": locale, "PYTHONIOENCODING": "utf-8"},
-            stdout=subprocess.PIPE,
+            stdin=subprocess.DEVNULL if terminal is None else terminal,
+            stdout=subprocess.PIPE if terminal is None else terminal,
             stderr=subprocess.PIPE,
             encoding="utf-8",
             start_new_session=True,
@@ -72,7 +74,7 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
 
 def check_steps(output: str) -> None:
     assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
-    assert re.fullmatch("✗+✓+", "".join(re.findall("[✗✓]", output)))
+    assert re.fullmatch("✗+✓+", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
 
@@ -86,9 +88,38 @@ def test_a_demo_shows_its_point(name: str) -> None:
 
 @pytest.mark.slow
 def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
-    rows = passed("all", locale="zh_CN.UTF-8").splitlines()[-len(MECHANISMS) :]
-    verdicts = {row.split()[0]: row.split()[3] for row in rows}
-    assert verdicts == {**dict.fromkeys(WITHOUT_DATABASE, "通过"), "outbox": "跳过"}
+    output = passed("all", "--step", locale="zh_CN.UTF-8")  # Without a terminal, --step does not wait.
+    *_, summary, instructions = output.split("\n\n")
+    verdicts = dict(re.findall(r"^(\w+) +(?:\d+ s +)?(\S+)", summary.partition("\n")[2], re.MULTILINE))
+    assert verdicts == {**dict.fromkeys(WITHOUT_DATABASE, "通过"), "outbox": "未运行"}
+    assert "quorate demo outbox --lang zh --postgres postgresql://" in instructions
+    assert output.startswith("--step ")
+    assert re.findall(r"已把 (\w+?)\b", output) == ["COMMIT", "ABORT", "COMMIT"]
+    assert re.findall("(.) 悬而未决", output) == ["•", "•"]
+
+
+@pytest.mark.slow
+def test_a_step_waits_for_enter_but_the_demo_does_not() -> None:
+    """So a pause of any length changes nothing, and Ctrl-C at a prompt has nothing more to clean up."""
+    ours, theirs = pty.openpty()
+    with open(ours, "r+b", buffering=0) as keyboard, demo("optimistic", "--step", terminal=theirs) as process:
+        os.close(theirs)
+
+        def step() -> str:
+            shown = b""
+            while not re.search(b"Ctrl-C: quit.*\n", shown):
+                read = keyboard.read(4096)
+                assert read, shown
+                shown += read
+            return shown.decode(errors="replace")
+
+        assert re.findall(r"\d\. \w+", step()) == ["1. Without"]
+        folder = psutil.Process(process.pid).cwd()
+        wait_until(lambda: not os.listdir(folder), 300, "the end of the demo behind the prompt")
+        keyboard.write(b"\n")
+        assert re.findall(r"\d\. \w+", step()) == ["2. The"]
+        process.send_signal(signal.SIGINT)
+        assert (process.communicate()[1], process.returncode) == ("", 130)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +166,7 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
         check_steps(output)
         assert connection.execute(remains).fetchall() == []
         with demo("2pc", "--postgres", server.conninfo) as process:
-            interrupt(process, "in doubt")
+            interrupt(process, "In doubt")
         assert connection.execute(remains).fetchall() == []
 
         # The demo must neither publish the events of the user's own outbox nor drop it.

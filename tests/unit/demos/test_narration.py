@@ -16,7 +16,7 @@ from quorate.demos.narration import CheckFailedError, Demo
 FOLDER = Path(demos.__file__).parent
 CHINESE = tomllib.loads((FOLDER / "zh.toml").read_text(encoding="utf-8"))
 TEXT_POSITIONS = dict.fromkeys(("part", "say", "Mechanism"), 0) | dict.fromkeys(
-    ("event", "fault", "anomaly", "check", "wait_for", "translate"), 1
+    ("event", "fault", "anomaly", "state", "check", "wait_for", "translate"), 1
 )
 """The argument of each function that is a template."""
 TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in (*FOLDER.glob("*.py"), Path(command.__file__))]
@@ -48,10 +48,29 @@ def test_a_translation_has_the_fields_of_its_template() -> None:
     assert [english for english, chinese in CHINESE.items() if fields(english) != fields(chinese)] == []
 
 
+@pytest.mark.parametrize(
+    ("module", "terms"),
+    [
+        ("two_phase_commit", "PREPARE COMMIT ROLLBACK"),
+        ("optimistic_locking", "version"),
+        ("paxos", "Prepare Promise Accept AcceptSync Nack ballot entry chosen"),
+        ("zab", "zxid epoch LEADERINFO ACKEPOCH"),
+        ("kafka_replication", "acks ISR watermark"),
+        ("redis_sentinel", "WAIT epoch slave"),
+        ("service_registry", "znode ephemeral watcher"),
+        ("outbox", "outbox inbox relay offset"),
+    ],
+)
+def test_a_demo_explains_its_terms(module: str, terms: str) -> None:
+    calls = (node for node in ast.walk(ast.parse((FOLDER / f"{module}.py").read_text())) if isinstance(node, ast.Call))
+    said = " ".join(ast.unparse(call.args[0]) for call in calls if ast.unparse(call.func) == "demo.say")
+    assert [term for term in terms.split() if term not in said] == []
+
+
 def test_a_point_that_is_not_shown_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(narration, "TIMEOUT", 0)
     demo = Demo("en", "0")
-    for report in (demo.check, demo.anomaly):
+    for report in (demo.check, demo.state, demo.anomaly):
         with pytest.raises(CheckFailedError, match="does not hold: 3 present"):
             report(False, "{count} present", count=3)
     with pytest.raises(CheckFailedError, match="timed out while waiting for the leader"):

@@ -1,7 +1,7 @@
 """``quorate demo NAME``: shows a consistency mechanism with real processes, and checks the result.
 
-Each demo runs in its own session and temporary directory. This process only waits, and then removes both. So
-Ctrl-C cannot interrupt a client or the clean-up halfway.
+Each demo runs in its own session and temporary directory. This process only shows its output, and then removes
+both. So Ctrl-C cannot interrupt a client or the clean-up halfway.
 """
 
 import argparse
@@ -9,6 +9,7 @@ import io
 import json
 import os
 import secrets
+import shlex
 import signal
 import subprocess
 import sys
@@ -16,16 +17,18 @@ import tempfile
 import time
 from contextlib import suppress
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 import quorate
 from quorate.cluster.data_dir import wait_until_unlocked
-from quorate.common.extras import importing
+from quorate.common.extras import importing, install_command
 from quorate.common.text_table import table
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
-from quorate.demos.narration import BOLD, DIM, LANGUAGES, TIMEOUT, styled, translate
+from quorate.demos.narration import BOLD, DIM, EXPLANATION, LANGUAGES, TIMEOUT, styled, translate
+from quorate.demos.pager import Pager
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.runtime.process import pdeathsig, syscalls
@@ -48,6 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"one of {', '.join(MECHANISMS)}, or {_ALL} (the default)",
     )
     parser.add_argument("--lang", choices=LANGUAGES, help="the language of the output (default: that of the locale)")
+    parser.add_argument("--step", action="store_true", help="wait for Enter before each step; needs a terminal")
     parser.add_argument(
         "--postgres",
         metavar="ADDRESS",
@@ -72,28 +76,56 @@ def run(arguments: argparse.Namespace) -> int:
     if not isinstance(sys.stdout, io.TextIOWrapper):
         raise UsageError("standard output is closed, expected a terminal, a pipe or a file")
     sys.stdout.reconfigure(errors="replace")
-    runner = _Runner(language)
+    pager = Pager(language, arguments.step)
+    if arguments.step and not pager.stepping:
+        pager.add(
+            translate(language, "--step needs a terminal for input and output, so this run does not pause.") + "\n"
+        )
+    for legend in (
+        translate(
+            language, "Each event has the seconds since the start, and its process. kv/1 → 2 is a message to kv/2."
+        ),
+        translate(
+            language, "✗ is damage that the demo provokes, • an intermediate state, and ✓ a guarantee that held."
+        ),
+    ):
+        pager.add(f"{EXPLANATION}{styled(legend, DIM)}\n")
+    runner = _Runner(language, pager)
     rows = [[translate(language, heading) for heading in ("Demo", "Time", "Check", "Result")]]
     status = 0
+    epilogue = ""
     for name in MECHANISMS if arguments.name == _ALL else [arguments.name]:
         if name == _OUTBOX and not arguments.postgres:
-            rows.append([name, "0 s", translate(language, "skipped"), translate(language, "needs --postgres ADDRESS")])
+            rows.append(
+                [name, "", translate(language, "not run"), translate(language, "It needs PostgreSQL; see below")]
+            )
+            epilogue = _outbox_instructions(language)
             continue
         mechanism, began = MECHANISMS[name], time.monotonic()
-        _print(styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD))
+        title = styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD)
+        pager.add(f"{EXPLANATION}\n{EXPLANATION}{title}\n")
         passed, result = runner.run(mechanism, arguments.postgres if name in _WITH_POSTGRES else "")
-        if runner.signal:
-            return 128 + runner.signal
-        files = {"demo": _path(f"demos.{mechanism.demo}"), "source": _path(mechanism.source)}
-        _print("", styled(translate(language, "Read the demo in {demo}, and the mechanism in {source}", **files), DIM))
         verdict = translate(language, "passed" if passed else "FAILED")
         rows.append([name, f"{time.monotonic() - began:.0f} s", verdict, result])
         status |= not passed
-        if arguments.name == _ALL:
-            _print("")
+        files = {"demo": _path(f"demos.{mechanism.demo}"), "source": _path(mechanism.source)}
+        reading = translate(language, "Read the demo in {demo}, and the mechanism in {source}", **files)
+        runner.show(f"\n{styled(reading, DIM)}\n")
+        if runner.signal:
+            break
     if arguments.name == _ALL:
-        sys.stdout.write(table(rows))
-    return status
+        runner.show(f"{EXPLANATION}\n{table(rows)}{epilogue}")
+    return 128 + runner.signal if runner.signal else status
+
+
+def _outbox_instructions(language: str) -> str:
+    """Return the commands that install what the outbox's demo lacks, and run it."""
+    extras = (("postgres", "psycopg"), ("outbox", "confluent_kafka"))
+    commands = [install_command(extra) for extra, module in extras if not find_spec(module)]
+    options = f"--lang {language} --postgres postgresql://USER@HOST/DATABASE"
+    commands.append(f"{shlex.quote(sys.executable)} -m quorate demo {_OUTBOX} {options}")
+    text = "The outbox demo creates a schema in a PostgreSQL database of yours, and drops it afterwards. To run it:"
+    return f"\n{translate(language, text)}\n" + "".join(f"    {command}\n" for command in commands)
 
 
 def _locale_language() -> str:
@@ -108,16 +140,12 @@ def _path(module: str) -> Path:
     return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
 
 
-def _print(*lines: str) -> None:
-    sys.stdout.writelines(f"{line}\n" for line in lines)
-    sys.stdout.flush()
-
-
 class _Runner:
     """Runs demos until a signal arrives. ``signal`` is then its number."""
 
-    def __init__(self, language: str) -> None:
+    def __init__(self, language: str, pager: Pager) -> None:
         self.signal = 0
+        self._pager = pager
         self._language = language
         self._group = 0
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
@@ -136,32 +164,48 @@ class _Runner:
             with suppress(ProcessLookupError, PermissionError):  # macOS refuses if there are only zombies
                 os.killpg(self._group, signal.SIGKILL)
 
+    def show(self, text: str) -> None:
+        """Print what is left of the last demo's output, and then ``text``."""
+        self._pager.add(text)
+        while not self.signal and self._pager.advance():
+            pass
+
     def run(self, mechanism: Mechanism, postgres: str) -> tuple[bool, str]:
         """Run one demo, remove all that it has created, and return whether it passed, and its result."""
         module, run_id = f"quorate.demos.{mechanism.demo}", secrets.token_hex(4)
         parent = syscalls.socket_folder_parent(_SOCKET_ROOM)
-        with tempfile.TemporaryDirectory(prefix="quorate-demo-", dir=parent) as name:
+        with (
+            tempfile.TemporaryDirectory(prefix="quorate-demo-", dir=parent) as name,
+            open(Path(name, "output.txt"), "ab") as sink,
+            open(sink.name, "rb") as output,
+        ):
             folder, result = Path(name), Path(name, "result.txt")
             settings = {"module": module, "language": self._language, "id": run_id, "postgres": postgres}
-            variables = {"TMPDIR": name, "PYTHONSAFEPATH": "1", "PYTHONIOENCODING": f"{sys.stdout.encoding}:replace"}
             process = subprocess.Popen(
                 [sys.executable, "-m", "quorate.demos", result],
                 stdin=subprocess.PIPE,
-                env=os.environ | variables,
+                stdout=sink,
+                env=os.environ | {"TMPDIR": name, "PYTHONSAFEPATH": "1", "PYTHONIOENCODING": "utf-8:replace"},
                 start_new_session=True,
                 preexec_fn=pdeathsig.die_with_parent(),
             )
-            self._group = process.pid
-            if not self.signal:
-                with suppress(subprocess.TimeoutExpired):
-                    process.communicate(json.dumps(settings).encode(), _TIME_LIMIT // SECOND)
-            self._kill()
-            status = process.wait()
-            self._group = 0
-            for data_dir in folder.glob("*/"):
-                with suppress(FileNotFoundError, NotADirectoryError):
-                    wait_until_unlocked(str(data_dir), TIMEOUT / SECOND)
+            self._group, deadline = process.pid, time.monotonic() + _TIME_LIMIT / SECOND
+            try:
+                assert process.stdin is not None
+                with suppress(BrokenPipeError), process.stdin:
+                    process.stdin.write(json.dumps(settings).encode())
+                while not self.signal and process.poll() is None and time.monotonic() < deadline:
+                    self._pager.add(output.read())
+                    self._pager.advance()
+            finally:  # The reader of standard output may have exited.
+                self._kill()
+                status = process.wait()
+                self._group = 0
+                for data_dir in folder.glob("*/"):
+                    with suppress(FileNotFoundError, NotADirectoryError):
+                        wait_until_unlocked(str(data_dir), TIMEOUT / SECOND)
+                if (folder / TABLE_MARKER).exists():
+                    import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
+            self._pager.add(output.read())
             text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"
-            if (folder / TABLE_MARKER).exists():
-                import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
         return status == 0, text
