@@ -157,7 +157,7 @@ docs: $(VENV)/docs.stamp
 	$(BIN)/python -m mkdocs build --strict
 
 diagrams: $(VENV)/runtime.stamp
-	$(BIN)/python scripts/diagrams.py
+	$(BIN)/python -m scripts.diagrams
 
 # setuptools would add the leftovers of an earlier build in build/lib to the wheel.
 wheel: $(VENV)/runtime.stamp

@@ -1,4 +1,4 @@
-"""Draws docs/images/mechanism-*.svg from simulation traces. ``make diagrams`` runs it.
+"""Draws docs/images/mechanism-*.svg from simulation traces, in English and Chinese. ``make diagrams`` runs it.
 
 A trace is searched as lines of the form ``send m1>m2 Prepare ballot 1.1`` or ``commit m1> 1:7``. Patterns are regular
 expressions that match the start of a line. ``<name>`` stands for a word, which is the same in all of a diagram's
@@ -11,6 +11,7 @@ from html import escape
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
+from unicodedata import east_asian_width
 
 from lab.checkers.history import History, Operation
 from lab.simulation.engine import trace as kinds
@@ -284,7 +285,42 @@ DIAGRAMS: Final = {
         ],
     ),
 }
+
+CHINESE: Final = {
+    "decision log": "决议日志", "coordinator": "协调者", "commit() is called": "调用 commit()", "vote yes": "投赞成票",
+    "write decision: ": "写入决议：", "the outcome is final": "结果已确定", "committed": "已提交",
+    "commit() returns": "commit() 返回",
+    "client": "客户端", "version": "版本", "if version": "要求版本为", "the version is no longer": "版本已不是",
+    "BadVersion": "BadVersion（版本冲突）",
+    "acceptor": "接受者", "proposer (leader)": "提议者（Leader）", "ballot": "提案编号", "index": "日志",
+    " (no-op, members)": "（空操作、成员列表）", "decided": "已选定到", " (commit)": "（提交）",
+    "ready to serve": "可以对外服务", "apply": "执行", "apply index": "执行日志",
+    "follower": "Follower", "leader": "Leader", "fsync": "落盘", "a majority has it: apply": "过半节点已确认：执行",
+    "producer": "生产者", "offset": "位移", "response: ": "响应：", "no records": "没有消息", "record": "消息",
+    "high watermark": "高水位", "the whole ISR has record": "ISR 都已收到消息",
+    "sentinel": "哨兵", "replica": "从节点", "master": "主节点", "crashes": "宕机",
+    "sdown: no PONG": "主观下线：PING 无响应", "down": "已下线", "odown, quorum": "客观下线，quorum",
+    "vote for": "投票给", "epoch": "纪元", "elected": "当选", "(= REPLICAOF)": "（即 REPLICAOF）",
+    "hello: the master": "hello：主节点", "is replica": "改为从节点", "switch-master": "切换主节点",
+    "instance": "实例", "watcher": "Watcher", "watch": "注册 Watcher", "children: ": "子节点：",
+    "ephemeral": "临时节点", "a's session expires: /web/a is deleted": "a 的会话过期：删除 /web/a",
+}
+"""The translation of each phrase in the titles and labels. The names of messages stay as they are on the wire."""
 # fmt: on
+
+_PHRASE: Final = re.compile(
+    "|".join(
+        # A phrase does not match inside a longer name, such as is-master-down-by-addr or role:master.
+        r"(?<![\w:-])" * phrase[0].isalpha() + re.escape(phrase) + r"(?![\w-])" * phrase[-1].isalpha()
+        for phrase in sorted(CHINESE, key=len, reverse=True)
+    )
+)
+
+
+def chinese(text: str) -> str:
+    """Return a title or a label in Chinese."""
+    translated = _PHRASE.sub(lambda found: CHINESE[found[0]], text)
+    return translated if translated == text else re.sub(r"(?<!\[\w), |,(?=\n)", "，", translated).replace(": ", "：")
 
 
 # ---- searching
@@ -362,7 +398,7 @@ _STYLE: Final = (
 
 def _box(x: int, y: int, text: str, color: str, style: str = "") -> str:
     """Return a line of text on a rectangle. ``y`` is the baseline."""
-    width = len(text) * _CHARACTER + 20
+    width = sum(1 + (east_asian_width(character) in "WF") for character in text) * _CHARACTER + 20
     return (
         f'<rect x="{x - width / 2:.0f}" y="{y - 16}" width="{width:.0f}" height="23" rx="4"'
         f' fill="{color}"/><text x="{x}" y="{y}" class="{style}">{escape(text)}</text>'
@@ -409,17 +445,25 @@ def draw(titles: list[str], rows: list[Row | None]) -> str:
     return "\n".join([*head, *parts, "</svg>\n"])
 
 
-def render(name: str) -> str:
-    """Return a diagram's SVG. Raise LookupError if no seed gives its excerpts."""
+def render(name: str) -> dict[str, str]:
+    """Return a diagram's SVG in each language, by file name. Raise LookupError if no seed gives its excerpts."""
     diagram, problems = DIAGRAMS[name], []
     for seed in SEEDS:
         try:
-            return draw(list(diagram.lanes.values()), select(diagram, seed))
+            rows = select(diagram, seed)
         except LookupError as error:
             problems.append(f"{name}, seed {seed}: {error}")
+            continue
+        titles = list(diagram.lanes.values())
+        translated = [row and row._replace(label=chinese(row.label)) for row in rows]
+        return {
+            f"mechanism-{name}.svg": draw(titles, rows),
+            f"mechanism-{name}.zh-CN.svg": draw([chinese(title) for title in titles], translated),
+        }
     raise LookupError("\n".join(problems))
 
 
 if __name__ == "__main__":
     for mechanism in DIAGRAMS:
-        (IMAGES / f"mechanism-{mechanism}.svg").write_text(render(mechanism), encoding="utf-8")
+        for file, svg in render(mechanism).items():
+            (IMAGES / file).write_text(svg, encoding="utf-8")

@@ -1,5 +1,6 @@
 """``scripts/diagrams.py`` still finds the excerpt of each mechanism in its simulation's trace."""
 
+import re
 from xml.etree import ElementTree
 
 import pytest
@@ -9,8 +10,12 @@ from scripts.diagrams import DIAGRAMS, IMAGES, render, select
 @pytest.mark.slow
 @pytest.mark.parametrize("name", DIAGRAMS)
 def test_excerpt_is_found_and_drawn(name: str) -> None:
-    assert ElementTree.fromstring(render(name)).tag.endswith("svg")
-    assert (IMAGES / f"mechanism-{name}.svg").exists()
+    files = render(name)
+    assert [(IMAGES / file).exists() for file in files] == [True, True]
+    labels = ElementTree.fromstring(files[f"mechanism-{name}.zh-CN.svg"]).findall("{*}text")
+    words = {word for label in labels for word in re.findall(r"(?<![\w/:-])[a-z]{3,}(?![\w(-])", label.text or "")}
+    # Only the words of the protocols stay in English.
+    assert words <= {"acks", "all", "create", "hello", "put", "quorum", "role", "zxid"}
 
 
 def test_missing_excerpt_is_an_error() -> None:

@@ -188,7 +188,7 @@ def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
 def links_of(path: Path) -> list[str]:
     """Return the link targets, without the links to the other language, and the anchors in translated pages."""
     targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
-    return [re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target) for target in targets]
+    return [re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.svg", ".svg") for target in targets]
 
 
 def test_the_pages_on_consistency_have_the_same_links() -> None:
@@ -199,7 +199,7 @@ def test_the_pages_on_consistency_have_the_same_links() -> None:
 def test_the_pages_on_consistency_quote_the_demos_as_they_are(page: Path) -> None:
     chinese = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
     templates = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in (*chinese, *chinese.values())]
-    line = re.compile(rf"(?:\d\. |   [✓✗] | +[\d.]+ s  .{{15}} |   )(?:{'|'.join(templates)})")
+    line = re.compile(rf"(?:\d\. |   [✓✗•] | +[\d.]+ s  .{{15}} |   )(?:{'|'.join(templates)})")
     transcripts = re.findall(r"```text\n\$ quorate demo (\w+).*?\n(.*?)```", page.read_text(), re.DOTALL)
     assert [name for name, _ in transcripts] == list(MECHANISMS)
     assert [each for _, text in transcripts for each in text.splitlines() if each and not line.fullmatch(each)] == []
