@@ -1,6 +1,6 @@
 # make up          start three nodes of each service, and a console that injects faults (ARGS="--nodes 1 --port-base 2181")
 # make compile     compile all hot modules, which takes minutes; `make up` and .venv/bin/quorate then run this full build
-# make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --lang zh")
+# make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --step --lang zh")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat,

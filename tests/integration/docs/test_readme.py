@@ -188,7 +188,10 @@ def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
 def links_of(path: Path) -> list[str]:
     """Return the link targets, without the links to the other language, and the anchors in translated pages."""
     targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
-    return [re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.svg", ".svg") for target in targets]
+    return [
+        re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.svg", ".svg")
+        for target in targets
+    ]
 
 
 def test_the_pages_on_consistency_have_the_same_links() -> None:
