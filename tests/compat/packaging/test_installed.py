@@ -110,7 +110,7 @@ def test_without_a_compiler_the_sources_run(installed: Installation) -> None:
 def test_a_demo_needs_only_its_extra(installed: Installation, name: str) -> None:
     folder = str(installed.home / f"demo-{name}")
     installed.run(*suggested_command(installed, "demo"), PIP_TARGET=folder)
-    assert "✓" in installed.run("quorate", "demo", name, "--lang", "zh", PYTHONPATH=folder)
+    assert "   ✓" in installed.run("quorate", "demo", name, "--lang", "zh", PYTHONPATH=folder)
 
 
 def test_a_consul_client_agent_joins_a_server(installed: Installation) -> None:
