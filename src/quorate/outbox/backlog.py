@@ -105,7 +105,7 @@ class Backlog:
     def _change(self, statement: str, ids: Iterable[UUID | str] | None) -> int:
         with closing(Table(self._database)) as table:
             rows = table.query("select id, sequence_number from quorate_outbox where refused = true")
-            refused = {str(event_id): number for event_id, number in rows}
+            refused = {str(event_id).lower(): number for event_id, number in rows}
             chosen = list(refused if ids is None else dict.fromkeys(str(one).lower() for one in ids))
             if unknown := [one for one in chosen if one not in refused]:
                 raise UsageError(f"{unknown[0]!r} is not the id of a refused event; `quorate outbox status` lists them")

@@ -9,6 +9,7 @@ So no event is lost, and the first copies of a key's events are in order. The le
 """
 
 import logging
+import math
 import os
 import socket
 import threading
@@ -31,6 +32,7 @@ TOPIC_PREFIX: Final = "outbox.event."
 """The default of Debezium's event router."""
 _LEASE: Final = 5 * SECOND
 _RETRY_PAUSE: Final = 1 * SECOND
+_STALL: Final = 60 * SECOND
 _STOP_TIMEOUT: Final = 10 * SECOND
 _SHORTEST_POLL: Final = 2 * MILLISECOND
 
@@ -47,9 +49,6 @@ class Relay:
         kafka: The bootstrap servers, or the settings of a confluent-kafka producer.
         topic_prefix: The start of each topic's name. The event's aggregate type follows it.
         poll_interval: The longest time between two queries of an empty outbox, in seconds.
-
-    Attributes:
-        error: The reason why the last attempt to publish has failed, or "" if it has succeeded.
 
     Raises:
         UsageError: An argument is invalid, or the database's driver or confluent-kafka is not installed.
@@ -74,7 +73,15 @@ class Relay:
         self._poll_interval = poll_interval
         self._running: ExitStack | None = None
         self._name, self._renew_at = "", 0.0
-        self.error = ""
+        self._error, self._database_failed, self._active_at = "", False, math.inf
+
+    @property
+    def error(self) -> str:
+        """The reason why the last attempt to publish has failed or has stalled for a minute, or ""."""
+        stalled = time.monotonic() - self._active_at > self._poll_interval + _STALL / SECOND
+        if stalled and not (self._error or self._stopping.is_set()):
+            return "the database or Kafka has not responded for a minute"
+        return self._error
 
     def __enter__(self) -> Self:
         self.start()
@@ -118,15 +125,16 @@ class Relay:
                 except Exception as error:
                     if self._stopping.is_set():
                         break
-                    if str(error) != self.error:
+                    if str(error) != self._error:
                         log.error("cannot publish events: %s", error, exc_info=not isinstance(error, QuorateError))
-                    self.error = str(error) or repr(error)
+                    self._error, self._database_failed = str(error) or repr(error), isinstance(error, DatabaseError)
 
     def _relay(self, table: Table, publisher: Publisher, stop: int) -> None:
         """Publish until the relay is stopped. Raises QuorateError."""
         idle_since, busy = time.monotonic(), False
         try:
             while not self._stopping.is_set():
+                self._active_at = time.monotonic()
                 events = table.oldest()
                 if not events:
                     self._recovered()
@@ -145,6 +153,8 @@ class Relay:
                 elif table.take_lease(self._name, _LEASE / SECOND):
                     log.debug("%s has taken the lease", self._name)  # It reads again, without the other's events.
                 else:
+                    if self._database_failed:  # A standby cannot tell whether Kafka works again.
+                        self._recovered()
                     table.stay_awake()
                     publisher.poll()
                     self._stopping.wait(min(self._poll_interval, _RETRY_PAUSE / SECOND))
@@ -157,7 +167,7 @@ class Relay:
 
     def _holds_lease(self, table: Table) -> bool:
         """Return whether no other relay has taken the lease, as far as a process that can freeze is able to tell."""
-        now = time.monotonic()
+        now = self._active_at = time.monotonic()
         if now >= self._renew_at and table.renew_lease(self._name, _LEASE / SECOND):
             self._renew_at = now + _LEASE / SECOND / 2
         return now < self._renew_at
@@ -184,6 +194,6 @@ class Relay:
         self._recovered()
 
     def _recovered(self) -> None:
-        if self.error:
+        if self._error:
             log.info("the relay works again")
-            self.error = ""
+            self._error = ""

@@ -105,6 +105,7 @@ def _mysql(url: str) -> Database:
         password=unquote_to_bytes(parts.password or ""),
         database=unquote(parts.path[1:]) or None,
         autocommit=True,
+        use_unicode=False,
         read_timeout=_TIMEOUT // SECOND,
         write_timeout=_TIMEOUT // SECOND,
         # At a higher level, the relay's statements would lock the gaps into which the application inserts.
@@ -112,6 +113,11 @@ def _mysql(url: str) -> Database:
         **{**options, "charset": "utf8mb4"},
     )
     return Database(MYSQL, connect, pymysql.Error)
+
+
+def _decoded(value: object) -> object:
+    """Replace the surrogates that MariaDB's text can contain. A decoding error would stop all keys."""
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
 class Table:
@@ -125,6 +131,8 @@ class Table:
         if self._owns_session:
             # Serializable reads of the outbox would cause serialization failures in the application.
             self.execute("set default_transaction_isolation = 'read committed'")
+            # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
+            self.execute(f"set tcp_user_timeout = {_TIMEOUT // MILLISECOND}")
 
     def close(self) -> None:
         self._connection.close()
@@ -143,7 +151,8 @@ class Table:
         """Return a statement's rows."""
         with self._translating(), self._connection.cursor() as cursor:
             cursor.execute(sql, parameters or None)
-            return list(cursor.fetchall())
+            rows: list[Any] = cursor.fetchall()
+        return [tuple(map(_decoded, row)) for row in rows] if self.dialect is MYSQL else rows
 
     def execute(self, sql: str, *parameters: object) -> int:
         """Return the number of rows that a statement has changed."""

@@ -189,6 +189,28 @@ def test_relay_reconnects_to_the_database(database: Database, kafka: KafkaServic
     assert first_copies(kafka, order) == ["before", "during"]
 
 
+def test_relay_reports_a_database_that_does_not_respond(
+    postgres: Database, kafka: KafkaService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with relay_of(postgres, kafka) as relay, postgres.connect() as migration:
+        migration.execute("lock table quorate_outbox")
+        with monkeypatch.context() as patch:
+            patch.setattr("quorate.outbox.relay._STALL", 0)
+            until(lambda: "has not responded" in relay.error, "the relay reports the wait")
+        migration.rollback()
+        until(lambda: not relay.error, "the relay has recovered")
+
+
+@pytest.mark.slow
+def test_standby_forgets_an_error_of_the_database(postgres: Database, kafka: KafkaService) -> None:
+    postgres.add("order", (1, "a"))
+    postgres.run("drop table quorate_outbox_lease")
+    with relay_of(postgres, kafka) as relay:
+        until(lambda: relay.error, "the relay misses a table")
+        postgres.run(*outbox.ddl("postgresql"), "insert into quorate_outbox_lease values (1, 'other', 'infinity')")
+        until(lambda: not relay.error, "the standby has recovered")
+
+
 # ---- Refused events
 
 

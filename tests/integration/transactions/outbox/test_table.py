@@ -2,14 +2,17 @@
 
 import select
 import socket
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import pytest
+from tests.support.bank import until
 from tests.support.commands import TIMEOUT_S
 from tests.support.outboxes import Database
 
 from quorate import outbox
+from quorate.common.time_units import MILLISECOND
 from quorate.outbox.table import Table, parse_url
 
 
@@ -62,6 +65,32 @@ def test_events_are_text_in_any_encoding(postgres: Database, monkeypatch: pytest
     monkeypatch.setenv("PGCLIENTENCODING", "SQL_ASCII")
     with table_of(postgres) as table:
         assert [event[2:] for event in table.oldest()] == [("order", "1", "changed", "订单")]
+
+
+def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
+    """MariaDB's utf8mb4 allows surrogates, which are not valid UTF-8."""
+    event_id = "ABCDEF00-0000-0000-0000-000000000000"
+    replaced = "\N{REPLACEMENT CHARACTER}" * 3
+    data = "eda080" if mysql.dialect == "mariadb" else replaced.encode().hex()
+    mysql.run(
+        "insert into quorate_outbox (id, aggregatetype, aggregateid, type, payload) "
+        f"values ('{event_id}', 'order', '1', 'changed', x'{data}')"
+    )
+    with table_of(mysql) as table:
+        (event,) = table.oldest()
+        table.refuse(event, "too large")
+    assert event.payload == replaced
+    assert outbox.Backlog(mysql.url).discard([event_id]) == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_USER_TIMEOUT")
+def test_session_ends_if_the_relay_stops_reading(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The statement's snapshot would hold up vacuum, and each "create index concurrently" in the database."""
+    monkeypatch.setattr("quorate.outbox.table._TIMEOUT", 500 * MILLISECOND)
+    with table_of(postgres) as table:
+        session = f"select 1 from pg_stat_activity where pid = {table._connection.info.backend_pid}"
+        table._connection.pgconn.send_query(b"select repeat('x', 10000) from generate_series(1, 10000)")
+        until(lambda: not postgres.run(session), "the server has ended the session", pause=0.1)
 
 
 def test_relay_cannot_sleep_while_a_silent_transaction_is_open(postgres: Database) -> None:
