@@ -78,7 +78,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         help="the client port of a service's first member, such as kafka=9092; the other members use the "
-        "following ports (may be repeated)",
+        "following ports, unless they have their own, such as kafka/2=9094 (may be repeated)",
     )
     parser.add_argument(
         "--port-base",
@@ -176,6 +176,7 @@ def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, 
     found = {name: port for name, port in _STANDARD_PORTS.items() if arguments.standard_ports and name in endpoints}
     for item in _items(arguments.port):
         name, _, text = item.partition("=")
+        name, slash, member = name.partition("/")
         name = "consul" if name == "registry" else name
         if not text or not any(name in service.endpoints for service in SERVICES.values()):
             port = next(iter(re.findall("[0-9]+", item)), "")
@@ -188,7 +189,8 @@ def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, 
             )
         if name not in endpoints:
             raise UsageError(f"--port: {name!r} is not started; add it to --services")
-        found[name] = _number(f"--port {name}", text, _PORT_MAX)
+        key = f"{name}/{_number(f'--port {name}/N', member, MAX_NODES)}" if slash else name
+        found[key] = _number(f"--port {key}", text, _PORT_MAX)
     return found
 
 

@@ -102,7 +102,8 @@ class DataFolder:
             base: The port number from which all ports are derived, or None.
             first: The preferred start of the free ports.
             sizes: The services to start (by default all), each with its number of members, or None for ``nodes``.
-            fixed: The first member's port by endpoint. The other members get the ports that follow it.
+            fixed: The first member's port by endpoint. The other members get the ports that follow it, unless they
+                have an entry such as ``kafka/2``.
 
         Returns:
             One message for each recorded port that had to change, and one if the ports from ``first`` are unavailable.
@@ -150,13 +151,16 @@ class DataFolder:
     def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:
         """Expand the first ports of endpoints to all members. Raises UsageError if one is unavailable."""
         pinned: _Pinned = {}
+        unused = {key for key in fixed if "/" in key}
         for name, service in SERVICES.items():
-            for endpoint in [endpoint for endpoint in service.endpoints if endpoint in fixed]:
-                key = service.endpoints[endpoint]
+            for endpoint, key in service.endpoints.items():
                 # Of the endpoints that share a port, the first keeps it.
                 owner = next(other for other, shared in service.endpoints.items() if shared == key)
                 for number in range(counts[name]):
-                    port = fixed[endpoint] + number
+                    port = fixed.get(f"{endpoint}/{number + 1}") or (endpoint in fixed and fixed[endpoint] + number)
+                    unused.discard(f"{endpoint}/{number + 1}")
+                    if not port:
+                        continue
                     if port in pinned:
                         reason: str | None = f"it is also given to {pinned[port][0]}/{pinned[port][1] + 1}"
                     else:
@@ -167,6 +171,8 @@ class DataFolder:
                             f"free it, or choose another with --port {endpoint}=PORT"
                         )
                     pinned[port] = name, number, key if endpoint == owner else endpoint
+        if unused:
+            raise UsageError(f"--port {min(unused)}: there is no such member; raise the number in --services")
         return pinned
 
     def layout(self, service: str, number: int, started: Iterable[str]) -> MemberLayout:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from quorate.cluster.control_client import ClusterError, ControlClient, SupervisorTimeoutError
 from quorate.cluster.data_dir import MARKER, DataFolder
 from quorate.cluster.services import SERVICES
+from quorate.cluster.services.sentinel import master_name
 from quorate.errors import UsageError
 
 VARIABLE = "QUORATE_DATA_DIR"
@@ -118,6 +119,7 @@ def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
         "advertised": endpoints(folder.options.host),
         "credentials": {name: found for name, found in credentials.items() if found},
         "upstream": {},
+        "master_name": master_name(folder.options),
     }
 
 

@@ -59,7 +59,7 @@ class Upstream:
 
     def add(self, folder: DataFolder, description: dict[str, Any]) -> list[Child]:
         """Add the services to the result of ``discovery.describe``, and return their proxies."""
-        description |= {"upstream": self._addresses, "master_name": self._master_name}
+        description |= {"upstream": self._addresses, "master_name": self._master_name or description["master_name"]}
         children = []
         for name, addresses in self._addresses.items():
             key = SERVICES[name].endpoints[name]

@@ -177,13 +177,16 @@ class RedisTarget(Target):
 
     source = "sentinel"
     modes = ("WAIT", "plain writes")
-    _epoch, _master = -1, ""
+    _epoch, _master, _master_name = -1, "", ""
     _failed = True
 
     async def _execute(self, *commands: tuple[str, ...], locate: bool = True) -> tuple[str, resp.Value]:
         """Send commands to the master on one connection. Return its address and the last reply."""
         sentinels = require(self._writing.sentinel)
-        if locate and (located := await sentinels.locate(MASTER))[0] >= self._epoch:
+        if not self._master_name:
+            names = [master.name for master in await sentinels.masters()]
+            self._master_name = names[0] if len(names) == 1 else MASTER
+        if locate and (located := await sentinels.locate(self._master_name))[0] >= self._epoch:
             self._epoch, self._master = located
         master = self._master
         return master, (await sentinels.execute(master, *commands))[-1]

@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
-from quorate.cluster.services.sentinel import MASTER
 from quorate.testing.blocking_client import BlockingClient
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
@@ -41,7 +40,7 @@ class ServiceSet:
         self.credentials: Mapping[str, Mapping[str, str]] = description["credentials"]
         self.upstream: Mapping[str, Sequence[str]] = description["upstream"]
         """The addresses of the servers behind a proxy, by service. The one member of such a service is its proxy."""
-        self.master_name: str = description.get("master_name") or MASTER
+        self.master_name: str = description["master_name"]
         self.names = list(dict.fromkeys(row["name"].partition("/")[0] for row in self.control.request("members")))
         self._made: dict[type[Service], Service] = {}
 

@@ -1,9 +1,10 @@
 """The specifications from which ``Cluster`` and the pytest marker start services."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Literal, get_args
 
+from quorate.cluster.services.sentinel import MASTER
 from quorate.cluster.services.table import ADMIN, Security
 from quorate.errors import UsageError
 
@@ -134,6 +135,8 @@ class Sentinel(Spec):
     """Sentinels, with a real Redis or Valkey master and its replicas. ``config`` has the keys of sentinel.conf."""
 
     name = "sentinel"
+    master_name: str = MASTER
+    """The name under which the sentinels know the master."""
     password: str | None = field(default=None, repr=False)
     """The password of the sentinels and the Redis servers. ``tls`` applies to both too."""
     redis_nodes: int | None = None
@@ -151,7 +154,8 @@ class Sentinel(Spec):
     def services(self) -> dict[str, Spec]:
         nodes = self.redis_nodes or self.nodes
         redis = Sentinel(nodes, config=self.redis_config, port=self.redis_port, tls=self.tls, password=self.password)
-        return {"sentinel": self, "redis": redis}
+        named = replace(self, config={"master-name": self.master_name, **self.config})
+        return {"sentinel": self if self.master_name == MASTER else named, "redis": redis}
 
     @property
     def security(self) -> Security:

@@ -12,6 +12,7 @@ import pytest
 from tests.support.processes import free_row
 
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
+from quorate.cluster.services import ClusterOptions
 from quorate.errors import UsageError
 from quorate.node.store import config as node_config
 from quorate.sentinel.config import file as sentinel_conf
@@ -29,8 +30,8 @@ def closed(folder: DataFolder) -> None:
     os.close(folder.lock)
 
 
-def written(path: Path, nodes: int | None = None, base: int | None = None) -> Ports:
-    folder = opened(path)
+def written(path: Path, nodes: int | None = None, base: int | None = None, master: str = "mymaster") -> Ports:
+    folder = DataFolder(str(path), ClusterOptions({"sentinel": {"master-name": master}}))
     folder.choose_ports(nodes, base)
     folder.write()
     closed(folder)
@@ -214,7 +215,8 @@ def test_kv_configuration_is_valid(tmp_path: Path) -> None:
         ]
 
 
-def test_sentinel_state_selects_master_after_port_change(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["mymaster", "shop.eu+1"])
+def test_sentinel_state_selects_master_after_change_of_port_and_name(tmp_path: Path, name: str) -> None:
     """``up`` learns of failovers only from the sentinels' state files. Here the second sentinel knows the newer one."""
     before = written(tmp_path, 3)
     servers = [ports["server"] for ports in before["redis"]]
@@ -223,17 +225,14 @@ def test_sentinel_state_selects_master_after_port_change(tmp_path: Path) -> None
             f"sentinel monitor mymaster 127.0.0.1 {port} 2\nsentinel config-epoch mymaster {epoch}\n"
             f"sentinel known-replica mymaster 127.0.0.1 {servers[0]}\n"
         )
-    ports = written(tmp_path, None, free_row(PORTS_SPANNED))
+    ports = written(tmp_path, None, free_row(PORTS_SPANNED), name)
     moved = [member["server"] for member in ports["redis"]]
     assert not set(moved) & set(servers)
     configs = [(tmp_path / "redis" / str(number) / "redis.conf").read_text() for number in (1, 2, 3)]
     assert [f"replicaof 127.0.0.1 {moved[2]}\n" in config for config in configs] == [True, True, False]
-    second = sentinel_conf.load(str(tmp_path / "sentinel" / "2" / "sentinel.conf")).config.masters["mymaster"]
+    (second,) = sentinel_conf.load(str(tmp_path / "sentinel" / "2" / "sentinel.conf")).config.masters.values()
     assert (second.port, second.config_epoch, second.replicas) == (moved[2], 2, [("127.0.0.1", moved[0])])
-    assert (
-        sentinel_conf.load(str(tmp_path / "sentinel" / "3" / "sentinel.conf")).config.masters["mymaster"].port
-        == moved[2]
-    )
+    assert sentinel_conf.load(str(tmp_path / "sentinel" / "3" / "sentinel.conf")).config.masters[name].port == moved[2]
 
 
 @pytest.mark.parametrize("layout", [1, 2, 5])
@@ -296,6 +295,8 @@ def test_a_given_port_displaces_a_recorded_one(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     with pytest.raises(UsageError, match=f"port {base + 2} for kafka .member 1. is unavailable: it is also given to"):
         folder.choose_ports(None, None, fixed={"zookeeper": base, "kafka": base + 2})
+    with pytest.raises(UsageError, match="--port kafka/4: there is no such member"):
+        folder.choose_ports(None, None, fixed={"kafka/4": base})
     assert len(folder.choose_ports(None, None, fixed={"kafka": base})) == 3
     closed(folder)
     assert [member["client"] for member in folder.ports["kafka"]] == [base, base + 1, base + 2]

@@ -48,7 +48,7 @@ def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     with ExitStack() as stack:
         if request.param == "quorate":
             kafka = Kafka(sasl="SCRAM-SHA-256", users={"ann": "secret"})
-            sentinel = Sentinel(password="secret", config={"down-after-milliseconds": 60_000})
+            sentinel = Sentinel(master_name="shop", password="secret", config={"down-after-milliseconds": 60_000})
             specs = {"kafka": kafka, "zookeeper": zookeeper_spec(), "registry": 1, "sentinel": sentinel}
             cluster = stack.enter_context(running_cluster(**specs, fsync=False))
             servers = cluster.kafka, cluster.zookeeper, cluster.registry, cluster.sentinel
@@ -159,7 +159,7 @@ def test_wrong_servers_are_reported(parts: ServiceSet, monkeypatch: pytest.Monke
         with pytest.raises(UsageError, match=f"--upstream {service}: {address} {message}"):
             Upstream({service: [address]})
     monkeypatch.setenv("REDIS_SENTINEL_MASTER", "other")
-    with pytest.raises(UsageError, match="monitors mymaster; name one of its masters"):
+    with pytest.raises(UsageError, match=r"monitors \w+; name one of its masters"):
         Upstream({"sentinel": parts.upstream["sentinel"], "redis": []})
 
 

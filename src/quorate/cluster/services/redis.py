@@ -42,7 +42,7 @@ _TLS = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-auth-clients")
 def _directives(layout: MemberLayout) -> dict[str, object]:
     port, master, options = layout.ports["server"], elected(layout), layout.options
     directives = {
-        **port_directives(layout, port, "masterauth"),
+        **port_directives(layout, "redis", port, "masterauth"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
         "appendonly": "yes",
@@ -60,7 +60,7 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
         directives.pop("tls-port", None)
         directives |= {"port": 0, "unixsocket": "redis.sock"}
         directives |= {"replica-announce-ip": options.host_ip, "replica-announce-port": port}
-    return {**directives, **options.settings.get("redis", {})}
+    return directives | {key: text for key, text in options.settings.get("redis", {}).items() if key != "requirepass"}
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
@@ -140,9 +140,9 @@ SERVICE = Service(
     probes=(StatusProbe(b"INFO replication\r\n", is_complete, 6379),),
     status=_status,
     measure=LagMeasure("bytes", _progress),
-    credentials=credentials,
+    credentials=lambda layout: credentials(layout, "redis"),
     login=LOGIN,
-    managed=r"port|bind|dir|replicaof|slaveof|daemonize|logfile|include|cluster-enabled|requirepass",
+    managed=r"port|bind|dir|replicaof|slaveof|daemonize|logfile|include|cluster-enabled",
     program=find,
     proxy=_proxy,
     no_clock_advance_reason=(

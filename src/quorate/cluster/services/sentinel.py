@@ -15,6 +15,7 @@ from quorate.cluster.services.table import (
     HOST,
     PRIVATE_KEY,
     Address,
+    ClusterOptions,
     LagMeasure,
     MemberLayout,
     ProbeLogin,
@@ -30,12 +31,12 @@ if TYPE_CHECKING:
     from quorate.sentinel.protocol.resp import Value
 
 MASTER = "mymaster"
-"""The master name that Redis's documentation uses."""
+"""The default of the setting ``master-name``, as in Redis's documentation."""
 _FILE = "sentinel.conf"
 STATE_FILE = "state.conf"
-_ADDRESS = re.compile(rf"^(sentinel (?:monitor|known-replica|known-sentinel) {MASTER}) \S+ (\d+)", re.MULTILINE)
-_MONITOR = re.compile(rf"^sentinel monitor {MASTER} \S+ (\d+) (\d+)", re.MULTILINE)
-_EPOCH = re.compile(rf"^sentinel config-epoch {MASTER} (\d+)$", re.MULTILINE)
+_ADDRESS = r"(?m)^(sentinel (?:monitor|known-replica|known-sentinel) {}) \S+ (\d+)"
+_MONITOR = r"(?m)^sentinel monitor ({}) \S+ (\d+) (\d+)"
+_EPOCH = r"(?m)^sentinel config-epoch {} (\d+)$"
 _MASTER_INFO_LINE = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
 _MAX_MASTER_NAMES = 2
 _MASTERS = StatusProbe(
@@ -46,29 +47,35 @@ _MASTERS = StatusProbe(
 _FIELD = re.compile(r"\$\d+\r\n([^\r]*)\r\n\$\d+\r\n([^\r]*)\r\n")
 
 
+def master_name(options: ClusterOptions) -> str:
+    return options.settings.get("sentinel", {}).get("master-name", MASTER)
+
+
 def _files(layout: MemberLayout) -> dict[str, str]:
     options = layout.options
     settings = dict(options.settings.get("sentinel", {}))
+    name = settings.pop("master-name", MASTER)
+    settings.pop("requirepass", None)
     quorum = settings.pop("quorum", str(len(layout.members) // 2 + 1))
     master = elected(layout)
     directives = {
-        **port_directives(layout, layout.ports["client"], f"sentinel auth-pass {MASTER}"),
+        **port_directives(layout, "sentinel", layout.ports["client"], f"sentinel auth-pass {name}"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
         "sentinel state-config-file": STATE_FILE,
-        f"sentinel monitor {MASTER}": f"{options.host_ip} {master} {quorum}",
-        f"sentinel down-after-milliseconds {MASTER}": 1000,
-        f"sentinel failover-timeout {MASTER}": 10000,
+        f"sentinel monitor {name}": f"{options.host_ip} {master} {quorum}",
+        f"sentinel down-after-milliseconds {name}": 1000,
+        f"sentinel failover-timeout {name}": 10000,
     }
     if options.bind != HOST:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
-    text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
+    text = directives_file({**directives, **{_directive(key, name): value for key, value in settings.items()}})
     state = _read(layout, layout.number, STATE_FILE)
-    updated = _updated_state(layout, state, text, quorum) if state else _initial_state(layout, master)
+    updated = _updated_state(layout, text, quorum) if state else _initial_state(layout, master)
     return {**layout.tls_files("sentinel"), **({} if updated == state else {STATE_FILE: updated}), _FILE: text}
 
 
-def port_directives(layout: MemberLayout, port: int, master_password: str) -> dict[str, object]:
+def port_directives(layout: MemberLayout, service: str, port: int, master_password: str) -> dict[str, object]:
     """Return the directives that open and secure the port of a sentinel or a Redis server.
 
     ``master_password`` is the directive that gives it the password of the master.
@@ -80,16 +87,19 @@ def port_directives(layout: MemberLayout, port: int, master_password: str) -> di
         directives = {"port": 0, "tls-port": port, "tls-replication": "yes"}
         directives |= {name: f'"{layout.path(file)}"' for name, file in files.items()}
         directives["tls-auth-clients"] = "yes" if security.mutual else "no"
-    if security.password:
-        from quorate.sentinel.protocol.split_args import quoted
+    for directive, owner in (("requirepass", service), (master_password, "redis")):
+        if password := credentials(layout, owner).get("password"):
+            from quorate.sentinel.protocol.split_args import quoted
 
-        directives |= dict.fromkeys(("requirepass", master_password), quoted(security.password))
+            directives[directive] = quoted(password)
     return directives
 
 
-def credentials(layout: MemberLayout) -> dict[str, str]:
-    """Return the credentials of the sentinels, which are also those of the Redis servers."""
-    return layout.credentials("sentinel", password=layout.security("sentinel").password)
+def credentials(layout: MemberLayout, service: str = "sentinel") -> dict[str, str]:
+    """Return the credentials of the sentinels or the Redis servers. They differ only by the setting ``requirepass``."""
+    found = layout.credentials("sentinel", password=layout.security("sentinel").password)
+    password = layout.options.settings.get(service, {}).get("requirepass")
+    return {**found, "password": password} if password else found
 
 
 LOGIN = ProbeLogin(
@@ -98,11 +108,11 @@ LOGIN = ProbeLogin(
 )
 
 
-def _directive(key: str) -> str:
+def _directive(key: str, master: str) -> str:
     """Return the start of the line for a key of ``--set``, such as ``sentinel parallel-syncs mymaster``."""
     from quorate.sentinel.config.sentinel_directives import line_start
 
-    return line_start(key, MASTER)
+    return line_start(key, master)
 
 
 def _initial_state(layout: MemberLayout, master: int) -> str:
@@ -111,23 +121,33 @@ def _initial_state(layout: MemberLayout, master: int) -> str:
     Discovering them takes up to ten seconds, and a master that died before could not be replaced.
     """
     replicas = [ports["server"] for ports in layout.platform["redis"] if ports["server"] != master]
-    return "".join(f"sentinel known-replica {MASTER} {layout.options.host_ip} {port}\n" for port in replicas)
+    name = master_name(layout.options)
+    return "".join(f"sentinel known-replica {name} {layout.options.host_ip} {port}\n" for port in replicas)
 
 
-def _updated_state(layout: MemberLayout, state: str, text: str, quorum: str) -> str:
+def _updated_state(layout: MemberLayout, text: str, quorum: str) -> str:
     """Return the state with the current addresses, and without the settings that ``text`` changes.
 
     The state overrides the configuration ``text``, and holds a copy of its settings from the last start.
     """
-    before = _read(layout, layout.number, _FILE)
+    before, state = _read(layout, layout.number, _FILE), _state(layout, layout.number)
+    name = re.escape(master_name(layout.options))
     overrides = layout.options.settings.get("sentinel", {})
     changed = {_name(line) for line in set(before.splitlines()) ^ set(text.splitlines())} | set(overrides)
-    monitor = _MONITOR.search(before)
-    if "quorum" in overrides or (monitor and monitor[2] != quorum):
-        state = _MONITOR.sub(lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
+    monitor = re.search(_MONITOR.format(r"\S+"), before)
+    if "quorum" in overrides or (monitor and monitor[3] != quorum):
+        state = re.sub(_MONITOR.format(name), lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
     state = "".join(line for line in state.splitlines(True) if _name(line) not in changed - {"monitor"})
     host, moved = layout.options.host_ip, layout.moved
-    return _ADDRESS.sub(lambda found: f"{found[1]} {host} {moved.get(int(found[2]), found[2])}", state)
+    return re.sub(_ADDRESS.format(name), lambda found: f"{found[1]} {host} {moved.get(int(found[2]), found[2])}", state)
+
+
+def _state(layout: MemberLayout, number: int) -> str:
+    """Return a sentinel's state, in which the master of the last start has its present name."""
+    state, name = _read(layout, number, STATE_FILE), master_name(layout.options)
+    before = re.search(_MONITOR.format(r"\S+"), _read(layout, number, _FILE))
+    line = rf"(?m)^(sentinel (?:consistency )?\S+) {re.escape(before[1] if before else name)}(?!\S)"
+    return re.sub(line, lambda found: f"{found[1]} {name}", state)
 
 
 def _name(line: str) -> str:
@@ -136,12 +156,12 @@ def _name(line: str) -> str:
 
 def elected(layout: MemberLayout) -> int:
     """Return the master's port: the one that the sentinels last agreed on, or otherwise the first server's."""
-    found = []
+    found, name = [], re.escape(master_name(layout.options))
     for number in range(1, len(layout.platform["sentinel"]) + 1):
-        state = _read(layout, number, STATE_FILE)
-        monitor, epoch = _MONITOR.search(state), _EPOCH.search(state)
+        state = _state(layout, number)
+        monitor, epoch = re.search(_MONITOR.format(name), state), re.search(_EPOCH.format(name), state)
         if monitor and epoch:
-            port = int(monitor[1])
+            port = int(monitor[2])
             found.append((int(epoch[1]), layout.moved.get(port, port)))
     servers = [ports["server"] for ports in layout.platform["redis"]]
     known = [(epoch, port) for epoch, port in found if port in servers]
