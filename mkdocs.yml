@@ -58,6 +58,7 @@ nav:
   - Testing:
       - testing/index.md
       - testing/python.md
+      - testing/compose.md
       - testing/faults.md
       - testing/recipes.md
       - testing/explore.md

@@ -28,6 +28,7 @@ DEPENDENCIES = [
     "librt>=0.17,<0.18",
     "mypy_extensions>=1.1",
     "prometheus-client>=0.21",
+    "PyYAML>=5.1",
     "uvloop>=0.21",
     "xxhash>=3.5",
 ]

@@ -26,8 +26,8 @@ _PORT_MAX = 65536 - MAX_NODES
 _PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel")
 
 
-class _AddUpstream(argparse.Action):
-    """Appends to ``--upstream``, which replaces the default of ``--services``."""
+class ReplaceServices(argparse.Action):
+    """Appends to an option that replaces the default of ``--services``."""
 
     def __call__(
         self,
@@ -36,7 +36,7 @@ class _AddUpstream(argparse.Action):
         values: str | Sequence[Any] | None,
         option_string: str | None = None,
     ) -> None:
-        namespace.upstream = [*namespace.upstream, values]
+        setattr(namespace, self.dest, [*getattr(namespace, self.dest), values])
         if namespace.services is parser.get_default("services"):
             namespace.services = ""
 
@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--upstream",
         metavar="NAME=HOST:PORT,…",
-        action=_AddUpstream,
+        action=ReplaceServices,
         default=[],
         help=f"put a proxy with faults per request in front of running servers of {', '.join(_PROXIED)}, and start "
         "only the services that --services names (may be repeated)",

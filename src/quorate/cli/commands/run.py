@@ -45,10 +45,18 @@ class _Topic(NamedTuple):
     name: str
     partitions: int | None
     replication_factor: int | None
+    config: dict[str, str] | None = None
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [OPTION …] -- COMMAND [ARGUMENT …]"
+    parser.add_argument(
+        "--compose",
+        metavar="FILE",
+        action=up_options.ReplaceServices,
+        default=[],
+        help="take the services, ports, settings and topics from this compose file; the other options override it",
+    )
     parser.add_argument(
         "--topic",
         metavar="NAME[:PARTITIONS[:REPLICAS]]",
@@ -80,7 +88,8 @@ def _topics(text: str) -> list[_Topic]:
         if (match := _TOPIC.fullmatch(item)) is None:
             raise argparse.ArgumentTypeError(f"invalid value {item!r}, expected for example orders or orders:3")
         name, *counts = match.groups()
-        topics.append(_Topic(name, *(int(count) if count else None for count in counts)))
+        partitions, replicas = (int(count) if count else None for count in counts)
+        topics.append(_Topic(name, partitions, replicas))
     return topics
 
 
@@ -154,6 +163,13 @@ def _check_rules(data_dir: str) -> int:
 
 def services(arguments: argparse.Namespace) -> Collection[str]:
     """Check the options, hide the secrets among them, and return the services to start. Raises UsageError."""
+    if arguments.compose:
+        from quorate.cli import compose
+
+        for each in compose.apply(arguments, report):
+            config = {"cleanup.policy": each.cleanup_policy} if each.cleanup_policy else None
+            if all(topic.name != each.name for topic in arguments.topic):
+                arguments.topic = [*arguments.topic, _Topic(each.name, each.partitions, each.replicas, config)]
     names = up_options.services(arguments)
     up_options.settings(arguments, names)
     up_options.ports(arguments, names)

@@ -266,6 +266,13 @@ def parse(
     return config
 
 
+def written(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the keys of zoo.cfg that the variables set, without the image's defaults. Raises ConfigError."""
+    variables = _Variables(environ)
+    found = _last(_generated(_image(variables.values), variables, ()))
+    return {setting.key: setting.value for setting in found if setting.source != _SOURCE}
+
+
 def _mounted_file(
     image: _Image, variables: _Variables, read: Callable[[str], bytes], exists: Callable[[str], bool]
 ) -> str:

@@ -1,0 +1,237 @@
+"""``quorate run --compose``: the options that a compose file becomes, and real clients on its ports."""
+
+import argparse
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import yaml
+from tests.support.processes import ROOT, free_ports
+
+from quorate.cli import up_options
+from quorate.cli.commands import run
+from quorate.errors import UsageError
+
+BROKERS = """
+x-broker: &broker
+  image: confluentinc/cp-kafka:${TAG:-7.6.0}
+  env_file: [broker.env, {path: absent.env, required: false}]
+services:
+  zoo: {image: "zookeeper:3.9", ports: ["127.0.0.1:${ZOO:-2181}:2181"], environment: {ZOO_TICK_TIME: 700}}
+  one:
+    <<: *broker
+    ports: ["29092:29092", "${ONE:-9092}:9092"]
+    environment:
+      KAFKA_BROKER_ID: 1
+      KAFKA_ADVERTISED_LISTENERS: IN://one:29092,OUT://localhost:${ONE:-9092}
+      KAFKA_CREATE_TOPICS: orders:3:2:compact,wide:1:3
+  two:
+    <<: *broker
+    ports: [{target: 9092, published: "${TWO:-9094}"}]
+    environment:
+      - KAFKA_BROKER_ID=2
+      - KAFKA_ADVERTISED_LISTENERS=IN://two:29092,OUT://localhost:${TWO:-9094}
+  topics: {<<: *broker, command: kafka-topics --list}
+  db: {image: "postgres:17", environment: {POSTGRES_PASSWORD: "${UNSET:?only db needs it}"}}
+  cache: {image: redis, profiles: [cache]}
+"""
+BROKER_ENV = """
+KAFKA_ZOOKEEPER_CONNECT=zoo:2181
+KAFKA_LISTENERS=IN://:29092,OUT://:9092
+KAFKA_LISTENER_SECURITY_PROTOCOL_MAP='IN:PLAINTEXT,OUT:PLAINTEXT'
+KAFKA_INTER_BROKER_LISTENER_NAME=IN  # not for clients
+export KAFKA_NUM_PARTITIONS="${PARTITIONS}"
+KAFKA_AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer
+KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true
+"""
+SENTINELS = """
+services:
+  replica:
+    image: bitnami/redis
+    environment: {REDIS_MASTER_HOST: master, REDIS_PASSWORD: a b, REDIS_MASTER_PASSWORD: a b, ALLOW_EMPTY_PASSWORD: no}
+  master:
+    image: docker.io/library/redis:7
+    command: sh -c 'exec redis-server --requirepass "$$SECRET"'
+    environment: {SECRET: a b}
+    ports: ["${ONE:-6379}:6379"]
+  sentinel:
+    image: bitnami/redis-sentinel
+    environment: [REDIS_MASTER_HOST=master, REDIS_MASTER_SET=shop, REDIS_SENTINEL_QUORUM=1]
+    ports: ["${TWO:-26379}:26379"]
+"""
+KAFKA_CLIENT = """
+import sys, kazoo.client
+from confluent_kafka.admin import AdminClient
+one, two, zoo = map(int, sys.argv[1:])
+found = AdminClient({"bootstrap.servers": f"localhost:{two}"}).list_topics(timeout=100)
+assert {(each.host, each.port) for each in found.brokers.values()} == {("localhost", one), ("localhost", two)}
+assert [len(each.replicas) for each in found.topics["orders"].partitions.values()] == [2, 2, 2]
+kazoo.client.KazooClient(f"127.0.0.1:{zoo}").start(100)
+"""
+REDIS_CLIENT = """
+import os, sys, redis
+one, two, _ = map(int, sys.argv[1:])
+sentinel = redis.Sentinel([("127.0.0.1", two)], password="a b", socket_timeout=100)
+assert sentinel.discover_master("shop")[1] == one and sentinel.master_for("shop").set("key", 1)
+assert (os.environ["REDIS_SENTINEL_MASTER"], os.environ["REDIS_PASSWORD"]) == ("shop", "a b")
+"""
+
+Translate = Callable[..., argparse.Namespace]
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    (tmp_path / ".env").write_text("PARTITIONS=4\n")
+    (tmp_path / "broker.env").write_text(BROKER_ENV)
+    return tmp_path / "compose.yml"
+
+
+@pytest.fixture
+def translate(file: Path, monkeypatch: pytest.MonkeyPatch) -> Translate:
+    """Return a function from a file's text and further options to the options that the cluster gets."""
+    monkeypatch.delenv("COMPOSE_PROFILES", raising=False)
+
+    def call(text: str, *options: str) -> argparse.Namespace:
+        file.write_text(text)
+        parser = argparse.ArgumentParser()
+        run.add_arguments(parser)
+        arguments = parser.parse_args([*options, f"--compose={file}"])
+        names = run.services(arguments)
+        arguments.port, arguments.set = up_options.ports(arguments, names), up_options.settings(arguments, names)
+        return arguments
+
+    return call
+
+
+def test_brokers_in_zookeeper_mode_become_one_cluster(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
+    found = translate(BROKERS)
+    assert (found.services, found.advertise) == ("zookeeper=1,kafka=2", "localhost")
+    assert found.port == {"zookeeper/1": 2181, "kafka/1": 9092, "kafka/2": 9094}
+    assert found.set["zookeeper"] == {"tickTime": "700"}
+    assert found.set["kafka"] == {
+        "allow.everyone.if.no.acl.found": "true",
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "default.replication.factor": "1",
+        "min.insync.replicas": "1",
+        "num.partitions": "4",
+    }
+    assert found.topic == [("orders", 3, 2, {"cleanup.policy": "compact"})]
+    assert capsys.readouterr().err.replace("quorate: ", "").splitlines() == [
+        "starting zookeeper for zoo on port 2181",
+        "starting kafka for one on port 9092, two on port 9094",
+        "not starting topics (it has its own command; --topic creates topics)",
+        "not starting db (postgres:17)",
+        "not starting cache (it needs COMPOSE_PROFILES=cache)",
+        "warning: one: too few brokers to create wide",
+        "warning: one: nothing listens on its other ports: 29092",
+    ]
+
+
+def test_options_and_variables_override_the_file(translate: Translate, monkeypatch: pytest.MonkeyPatch) -> None:
+    found = translate(
+        BROKERS, "--services=kafka=3", "--port=kafka=7000", "--set=kafka.num.partitions=6", "--topic=orders"
+    )
+    assert up_options.services(found) == {"kafka": 3}
+    assert (found.port, found.set["kafka"]["num.partitions"]) == ({"kafka": 7000}, "6")
+    assert [topic[:2] for topic in found.topic] == [("orders", None), ("wide", 1)]
+    monkeypatch.setenv("PARTITIONS", "5")
+    monkeypatch.setenv("COMPOSE_PROFILES", "other,cache")
+    found = translate(BROKERS)
+    assert (found.services, found.set["kafka"]["num.partitions"]) == ("zookeeper=1,kafka=2,redis=1", "5")
+
+
+def test_mounted_files_of_redis_and_consul(
+    translate: Translate, file: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (file.parent / "s.conf").write_text("# it's a comment\nport 5000\nsentinel monitor main redis 6379 2\n")
+    (file.parent / "c.json").write_text('{"datacenter": "eu", "connect": {"enabled": true}}')
+    found = translate("""
+services:
+  redis: {image: redis, command: [--maxmemory 9mb, --no-such-option, x], ports: [6379-6380:6379-6380, 22:22, 53:53/udp]}
+  sentinel:
+    {image: redis, command: redis-server /c/s.conf --sentinel, volumes: [".:/c:ro"], network_mode: host, scale: 3}
+  consul:
+    image: hashicorp/consul
+    command: agent -dev -client 0.0.0.0 -http-port 80
+    ports: ["8500:80"]
+    volumes: [{type: bind, source: ./c.json, target: /consul/config/c.json}]
+""")
+    assert found.services == "redis=1,sentinel=3,consul=1"
+    assert found.port == {"redis/1": 6379, "sentinel/1": 5000, "consul/1": 8500}
+    assert found.set == {
+        "redis": {"maxmemory": "9mb"},
+        "sentinel": {"master-name": "main", "quorum": "2"},
+        "consul": {"datacenter": "eu"},
+    }
+    lines = capsys.readouterr().err
+    for part in ("redis: no-such-option: ", "other ports: 6380, 22\n", "consul: connect.enabled: no effect"):
+        assert part in lines
+
+
+def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
+    images = {"a": "redis", "b": "redis", "c": "apache/kafka", "d": "apache/kafka", "e": "zookeeper", "f": "zookeeper"}
+    found = translate(yaml.safe_dump({"services": {name: {"image": image} for name, image in images.items()}}))
+    assert found.services == "redis=1,kafka=1,zookeeper=1"
+    assert capsys.readouterr().err.count("(a second ") == 3
+
+
+@pytest.mark.parametrize(
+    ("services", "message"),
+    [
+        ("{a: {image: apache/kafka, environment: [KAFKA_LISTENERS=SSL://a:1, KAFKA_INTER_BROKER_LISTENER_NAME=SSL,"
+         " 'KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,CONTROLLER:PLAINTEXT']}}", "a: the listener SSL uses SSL"),
+        ("{a: {image: zookeeper, volumes: ['./z:/conf/zoo.cfg']}}", "/conf/zoo.cfg is not read"),
+        ("{a: {image: bitnami/zookeeper, environment: {ZOO_ENABLE_AUTH: yes}}}", "ZOO_ENABLE_AUTH"),
+        ("{a: {image: redis, command: redis-server --aclfile /users}}", "aclfile is not carried out"),
+        ("{a: {image: redis, command: redis-server /etc/redis.conf}}", "/etc/redis.conf is not mounted"),
+        ("{a: {image: redis, command: sh -c 'cd / && redis-server'}}", "its script is not run"),
+        ("{a: {image: bitnami/redis, environment: {REDIS_TLS_ENABLED: yes}}}", "REDIS_TLS_ENABLED is not carried out"),
+        ("{a: {image: redis}, b: {image: redis, command: --slaveof a 1 --requirepass x}}", "b has another password"),
+        ("{a: {image: bitnami/redis-sentinel}}", "need one Redis master with a known image, found 0"),
+        ("{a: {image: consul, command: 'agent -hcl acl{enabled=true}'}}", "acl.enabled is not carried out"),
+        ("{a: {image: redis, ports: ['${NO_SUCH_PORT:?see README}:1']}}", "NO_SUCH_PORT is required: see README"),
+        ("{a: {image: redis, ports: [{}]}}", "a: its ports, variables, volumes or command are invalid"),
+        ("{a: {image: postgres}}", "no service has a known image"),
+        ("[", r"compose.yml:1: invalid YAML"),
+        ("[]", "expected a compose file"),
+    ],
+)  # fmt: skip
+def test_what_cannot_be_carried_out_safely_is_refused(translate: Translate, services: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        translate(f"services: {services}")
+
+
+@pytest.mark.parametrize(("name", "services"), [("kafka-cluster", "kafka=3"), ("zookeeper-ensemble", "zookeeper=3")])
+def test_our_own_files(translate: Translate, name: str, services: str) -> None:
+    content = yaml.safe_load((ROOT / f"deploy/compose/{name}.yml").read_text())
+    for service in content["services"].values():
+        service["image"] = f"quorate-{name.partition('-')[0]}"
+    found = translate(yaml.safe_dump(content))
+    assert (found.services, len(found.port)) == (services, 3)
+
+
+def test_brokers_with_one_controller_are_one_cluster(translate: Translate) -> None:
+    def node(number: int, role: str, listener: str) -> dict[str, object]:
+        values = {"NODE_ID": number, "PROCESS_ROLES": role, "LISTENERS": f"{listener}://:9092"}
+        values |= {"CONTROLLER_QUORUM_VOTERS": "3@c:9092", "CONTROLLER_LISTENER_NAMES": "CONTROLLER"}
+        return {"image": "apache/kafka", "environment": {f"KAFKA_{name}": value for name, value in values.items()}}
+
+    nodes = node(1, "broker", "PLAINTEXT"), node(2, "broker", "PLAINTEXT"), node(3, "controller", "CONTROLLER")
+    assert translate(yaml.safe_dump({"services": dict(zip("abc", nodes, strict=True))})).services == "kafka=2"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "client"),
+    [pytest.param(SENTINELS, REDIS_CLIENT, id="redis"), pytest.param(BROKERS, KAFKA_CLIENT, id="kafka")],
+)
+def test_clients_find_the_files_ports_and_names(file: Path, text: str, client: str) -> None:
+    file.write_text(text)
+    ports = [str(port) for port in free_ports(3)]
+    command = [sys.executable, "-m", "quorate", "run", f"--compose={file}", "--", sys.executable, "-c", client, *ports]
+    environment = os.environ | dict(zip(("ONE", "TWO", "ZOO"), ports, strict=True))
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=240)
+    assert done.returncode == 0, done.stderr
