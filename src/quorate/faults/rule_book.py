@@ -68,6 +68,9 @@ class RuleBook:
             if not protocol.EXPIRABLE:
                 raise UsageError(f"the action expire is not for {service}, whose clients have no sessions to expire")
             _choice("operation for the action expire", operation, list(protocol.EXPIRABLE))
+        usual = [errors[operation] for errors in (protocol.RETRIABLE, protocol.PERMANENT) if operation in errors]
+        if action == "error" and "error" not in fields and usual:
+            raise UsageError(f"the rule's error is missing, expected for example {' or '.join(usual)}")
         rule = Rule(
             id=self._last_id + 1,
             service=service,

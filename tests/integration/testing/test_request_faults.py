@@ -354,7 +354,7 @@ def test_large_rules_reach_a_paused_member(cluster: Cluster) -> None:
     ("arguments", "message"),
     [
         ("kafka drop_request Prodcue", "for example Produce"),
-        ("kafka error Produce", "error is missing"),
+        ("kafka error Produce", "error is missing, expected for example NOT_LEADER_OR_FOLLOWER"),
         ("kafka drop_request Produce --path /a", "expected one of topic, partition, group"),
         ("zookeeper drop_request create --ms 5", "only for the action delay"),
         ("consul error PUT --error 200", "expected one of 400"),
