@@ -64,9 +64,7 @@ def indented_after(text: str, what: str) -> str:
 
 def test_kazoo_example_output(up: Up) -> None:
     text = GETTING_STARTED.read_text()
-    program = re.search(r"```python\n(from kazoo.*?)```", text, re.DOTALL)
-    assert program is not None
-    code = program[1].replace(ADDRESSES, up.addresses)
+    code = snippets.snippet("tutorial.md", "KazooClient(").replace(ADDRESSES, up.addresses)
     for _ in range(2):
         done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
         assert done.stdout == indented_after(text, "It prints\n"), done.stderr

@@ -1,4 +1,4 @@
-"""Runs the transaction of "Getting started" twice as a program, with only its addresses and timeout replaced."""
+"""Runs the transaction of the tutorial twice as a program, with only its addresses and timeout replaced."""
 
 import subprocess
 import sys
