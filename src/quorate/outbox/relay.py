@@ -24,7 +24,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.outbox.events import TOPIC_PART
 from quorate.outbox.publisher import Publisher
-from quorate.outbox.table import DatabaseError, Event, Table, parse_url
+from quorate.outbox.table import BATCH_EVENTS, DatabaseError, Event, Table, parse_url
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +35,8 @@ _RETRY_PAUSE: Final = 1 * SECOND
 _STALL: Final = 60 * SECOND
 _STOP_TIMEOUT: Final = 10 * SECOND
 _SHORTEST_POLL: Final = 2 * MILLISECOND
+_LINGER: Final = 10 * MILLISECOND
+"""The pause between rounds while events keep arriving. A round costs the database much more than an event does."""
 
 
 class Relay:
@@ -150,6 +152,8 @@ class Relay:
                     table.stay_awake()
                 if self._holds_lease(table):
                     self._publish(table, publisher, events)
+                    if busy and len(events) < BATCH_EVENTS:
+                        self._stopping.wait(_LINGER / SECOND)
                 elif table.take_lease(self._name, _LEASE / SECOND):
                     log.debug("%s has taken the lease", self._name)  # It reads again, without the other's events.
                 else:
