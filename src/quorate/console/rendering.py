@@ -15,7 +15,10 @@ from quorate.console.values import display_of, preview_of, visible
 _TONES: Final = {
     **dict.fromkeys(("leader", "controller", "master", "standalone"), "accent"),
     **dict.fromkeys(("follower", "broker", "replica", "sentinel", "observer", "passing", "up", "Stable"), "good"),
-    "UP": "good", "STARTING": "warn", "OUT_OF_SERVICE": "warn", "DOWN": "bad",
+    "UP": "good",
+    "STARTING": "warn",
+    "OUT_OF_SERVICE": "warn",
+    "DOWN": "bad",
     **dict.fromkeys(("warning", "starting", "electing", "paused", "read-only"), "warn"),
     **dict.fromkeys(("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"), "warn"),
     **dict.fromkeys(("critical", "down", "not answering", "Dead", "unavailable"), "bad"),

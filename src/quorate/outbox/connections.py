@@ -58,7 +58,14 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
         case "django.ConnectionProxy" | "django.BaseDatabaseWrapper":
             _require_transaction(not connection.get_autocommit())
             dialect, execute = dialect_of(connection.vendor), partial(_execute, connection.cursor)
-        case "sqlalchemy.Session" | "sqlalchemy.scoped_session":
+        case "sqlalchemy.scoped_session":
+            return run(connection(), operation)
+        case "sqlalchemy.Session":
+            if getattr(connection, "binds", None):
+                raise TypeError(
+                    "the session has several databases, expected the connection of the one that you change: "
+                    "session.connection(bind_arguments={'mapper': YourModel})"
+                )
             # The session's pending changes take their row locks first, which decide the order of events.
             connection.flush()
             return run(connection.connection(), operation)

@@ -36,7 +36,8 @@ def add(connection: Any, aggregate_type: str, aggregate_id: str | int | UUID, ev
     Raises:
         NoTransactionError: The connection is in autocommit mode, and no transaction is open.
         TypeError: The connection is of another kind, or the payload cannot be encoded as JSON.
-        ValueError: A name is empty or too long, or ``aggregate_type`` cannot be part of a topic's name.
+        ValueError: A name is empty or too long, a text has no UTF-8 encoding, or ``aggregate_type`` cannot be part
+            of a topic's name.
     """
     return connections.run(connection, _insertion(aggregate_type, aggregate_id, event_type, payload))
 
@@ -67,6 +68,8 @@ def _insertion(
         checked_name("event_type", event_type),
         payload if payload is None or isinstance(payload, str) else json.dumps(payload, allow_nan=False),
     )
+    for text in row:
+        (text or "").encode()  # Not every driver refuses a surrogate.
 
     def insert(_: Dialect) -> Steps[UUID]:
         yield Statement(_INSERT, (str(event_id := uuid4()), *row))

@@ -119,6 +119,8 @@ class Publisher:
                 )
             except BufferError:
                 errors[event] = KafkaError(KafkaError._QUEUE_FULL)
+            except ValueError as error:
+                errors[event] = KafkaError(KafkaError._INVALID_ARG, str(error))
             except self._exception as error:
                 errors[event] = error.args[0]
         while self._producer.flush(_TICK / SECOND) and not self._stopped():

@@ -241,3 +241,17 @@ def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path
     for database in postgres, mysql:
         assert database.payloads() == ["committed 100%", "later"]
         assert database.received() == ["committed 100%", "later"]
+
+
+def test_session_with_several_databases_is_refused() -> None:
+    first, second = sqlalchemy.create_engine("sqlite://"), sqlalchemy.create_engine("sqlite://")
+    session = orm.Session(first, binds={sqlalchemy.Table("orders", sqlalchemy.MetaData()): second})
+    with session, pytest.raises(TypeError, match=r"several databases.*session\.connection"):
+        outbox.add(session, "order", 1, "created", None)
+
+
+@pytest.mark.parametrize("arguments", [("\ud800", "created", None), (1, "\ud800", None), (1, "created", "\ud800")])
+def test_text_must_have_a_utf8_encoding(arguments: tuple[Any, str, Any]) -> None:
+    """aiomysql would store it, and the relay could not publish it unchanged."""
+    with pytest.raises(UnicodeEncodeError):
+        outbox.add(None, "order", *arguments)

@@ -362,3 +362,14 @@ def test_error_of_confluent_kafka_is_no_message(kafka: KafkaService, order: str)
         consumer.assign([confluent_kafka.TopicPartition(PREFIX + order, 0, 0)])
         with pytest.raises(ValueError, match="the message is the error _PARTITION_EOF"):
             Inbox("billing").record(None, consumer.poll(TIMEOUT_S))
+
+
+def test_row_that_the_producer_rejects_blocks_only_its_key(mysql: Database, kafka: KafkaService, order: str) -> None:
+    mysql.run(
+        "insert into quorate_outbox (id, aggregatetype, aggregateid, type) "
+        "values (uuid(), concat('a', char(0)), '1', 'changed')"
+    )
+    mysql.add(order, (1, "next"))
+    with relay_of(mysql, kafka):
+        drain(mysql)
+    assert (first_copies(kafka, order), Backlog(mysql.url).status().refused) == (["next"], 1)
