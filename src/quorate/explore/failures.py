@@ -30,7 +30,8 @@ process.on("uncaughtExceptionMonitor", (error) => {
 });
 """
 """The twin of ``sitecustomize``. A package manager is a launcher, and no script."""
-_JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n)(?:(?:\s.*|Caused by: .*)\n)*"
+_JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n(?:(?:(?![ \t]+at ).*\n){1,40}(?=\tat ))?)(?:(?:\s.*|Caused by: .*)\n)*"
+"""An exception with its stack. The group has its message, which AssertJ and Hamcrest spread over several lines."""
 _REPORTS: Final = (
     # pytest, without Quorate's plugin: the last "E" lines of a test, before its captured output
     r"^_+ \S.* _+\n(?:.*\n)*?((?:E .*\n)+)(?:\n?(?:\S+:\d+: \w*\n))?(?=[-_=]{3,} |_ \S.* _$)",
@@ -107,8 +108,10 @@ def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tup
 
 
 def _go(output: str) -> tuple[Ending, str] | None:
-    """Return testify's first failure. ``t.Log`` and ``t.Error`` print alike, so without it, all lines must compare."""
+    """Return testify's first failure. ``t.Log`` and ``t.Error`` print alike, so without it, all lines must agree."""
     messages = _GO_MESSAGE.findall(output)
+    if messages and all(message.lower().startswith("unexpected error") for message in messages):
+        return Ending.ERROR, head(messages[0])
     for message in messages:
         if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
             text = head(re.sub(r"(?m)^\s+", "", testify[1]))

@@ -112,7 +112,7 @@ def _remarks(result: Result) -> Iterator[str]:
     )
     yield _list(
         "Warning: these failures could not be classified, and may be wrong outcomes. "
-        "Assert outside of `except`, or give `quorate explore` --assertion-pattern or --assertion-status:",
+        "See docs/testing/explore.md#verdicts, or give `quorate explore` --assertion-pattern:",
         _grouped((trial.run.failure, trial) for trial in having(Ending.UNCLASSIFIED)),
     )
     yield _list(

@@ -48,5 +48,18 @@ def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -
     assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
 
 
+def test_an_unexpected_error_in_go_has_surfaced() -> None:
+    output = "--- FAIL: TestPay (0.27s)\n    pay_test.go:35: unexpected error: kafka server: Message was too large\n"
+    assert classify(output) == (Ending.ERROR, "unexpected error: kafka server: Message was too large")
+    assert classify(output + "    pay_test.go:38: got 2, want 1\n")[0] is Ending.UNCLASSIFIED
+
+
+def test_a_java_message_of_several_lines_is_shown_and_hides_no_cause() -> None:
+    (output,) = (path.read_text("utf-8") for path in OUTPUTS if path.name.startswith("maven-assertj"))
+    assert "to contain only once" in classify(output)[1]
+    with_cause = output.replace("\n\tat ", "\n\tat T.a(T.java:1)\nCaused by: java.io.IOException\n\tat ", 1)
+    assert classify(with_cause)[0] is Ending.UNCLASSIFIED
+
+
 def test_a_java_stack_trace_may_be_that_of_a_worker() -> None:
     assert classify('Exception in thread "main" java.lang.AssertionError\n', alone=False)[0] is Ending.UNCLASSIFIED
