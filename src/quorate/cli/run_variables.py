@@ -2,6 +2,7 @@
 
 import argparse
 import difflib
+import os
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 from quorate.errors import UsageError
 
 _EXAMPLE: Final = "BROKERS={KAFKA_BOOTSTRAP_SERVERS}"
+_EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
 _REFERENCE: Final = re.compile(r"\{([A-Za-z_]\w*)\}")
 
 
@@ -56,6 +58,9 @@ def _frameworks(variables: Mapping[str, str]) -> dict[str, str]:
         found["SPRING_CLOUD_CONSUL_SCHEME"], _, agent = url.partition("://")
         found["SPRING_CLOUD_CONSUL_HOST"], _, found["SPRING_CLOUD_CONSUL_PORT"] = agent.rpartition(":")
         found["QUARKUS_CONSUL_CONFIG_AGENT_HOST_PORT"] = agent
+    if _EUREKA in variables and "SPRING_APPLICATION_JSON" not in os.environ:
+        # defaultZone is a key of a map, and Spring lowercases a key that it finds only in a variable's name.
+        found["SPRING_APPLICATION_JSON"] = f'{{"eureka.client.service-url.defaultZone": "${{{_EUREKA}}}"}}'
     scheme = "rediss" if "REDIS_CA_FILE" in variables else "redis"
     if master := variables.get("REDIS_HOSTS", "").partition(",")[0]:
         found["SPRING_DATA_REDIS_HOST"], _, found["SPRING_DATA_REDIS_PORT"] = master.rpartition(":")

@@ -296,6 +296,7 @@ def test_a_signal_during_the_start(start: Start, tmp_path: Path, number: signal.
         ([*SMALL, "/dev/null"], 126, "/dev/null cannot be executed: permission denied"),
         (["--set", "kafka.num.partitions=many", "echo"], 125, "the cluster does not start: --set for kafka: "),
         (["--nodes", "1", "--topic", "orders:1:3", "echo"], 125, "orders"),
+        ([*SMALL, "--env", "ZK={ZOOKEEPER_HOST}", "echo"], 125, "did you mean ZOOKEEPER_HOSTS?"),
     ],
 )
 def test_a_failure_is_one_line(start: Start, words: list[str], status: int, message: str) -> None:

@@ -1,5 +1,7 @@
 """The variables of frameworks and of ``--env``."""
 
+import json
+
 import pytest
 
 from quorate.cli.run_variables import complete
@@ -24,9 +26,19 @@ def test_frameworks_use_the_sentinels_only_if_they_run() -> None:
     assert found["SPRING_DATA_REDIS_SENTINEL_MASTER"] == found["QUARKUS_REDIS_MASTER_NAME"] == "shop"
 
 
+def test_eureka_s_zone_keeps_its_case_unless_the_user_has_json(monkeypatch: pytest.MonkeyPatch) -> None:
+    eureka = {"EUREKA_CLIENT_SERVICEURL_DEFAULTZONE": "http://a:1/eureka/"}
+    monkeypatch.delenv("SPRING_APPLICATION_JSON", raising=False)
+    assert json.loads(complete(eureka, [])["SPRING_APPLICATION_JSON"]) == {
+        "eureka.client.service-url.defaultZone": "${EUREKA_CLIENT_SERVICEURL_DEFAULTZONE}"
+    }
+    monkeypatch.setenv("SPRING_APPLICATION_JSON", "{}")
+    assert complete(eureka, []) == eureka
+
+
 def test_env_fills_in_variables_and_overrides_them() -> None:
-    json = '{"brokers": "{SPRING_KAFKA_BOOTSTRAP_SERVERS}"}'
-    found = complete(KAFKA, [("SPRING_KAFKA_BOOTSTRAP_SERVERS", "other:1"), ("JSON", json)])
+    text = '{"brokers": "{SPRING_KAFKA_BOOTSTRAP_SERVERS}"}'
+    found = complete(KAFKA, [("SPRING_KAFKA_BOOTSTRAP_SERVERS", "other:1"), ("JSON", text)])
     assert (found["SPRING_KAFKA_BOOTSTRAP_SERVERS"], found["JSON"]) == ("other:1", '{"brokers": "a:1,b:2"}')
 
 
