@@ -58,6 +58,10 @@ nav:
   - Testing:
       - testing/index.md
       - testing/python.md
+      - testing/java.md
+      - testing/go.md
+      - testing/node.md
+      - testing/run.md
       - testing/compose.md
       - testing/faults.md
       - testing/recipes.md

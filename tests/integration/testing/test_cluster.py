@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import http.client
-import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -19,7 +17,8 @@ import pytest
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import NoNodeError
 from tests.support.kafka_wire import Wire
-from tests.support.processes import QUICK_JAVA, ROOT, four_letter_word, wait_until
+from tests.support.processes import ROOT, four_letter_word, wait_until
+from tests.support.snippets import snippet
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.cli.main import main
@@ -381,8 +380,8 @@ def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
         member.start()
 
 
-def test_the_first_example_of_the_docs() -> None:
-    example = (ROOT / "docs/testing/index.md").read_text().partition("```python\n")[2].partition("```")[0]
+def test_the_documented_example_without_pytest() -> None:
+    example = snippet("testing/python.md", "with Cluster(zookeeper=3)")
     done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     assert done.stdout == "True\n"
@@ -474,33 +473,6 @@ def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) ->
     assert "1 failed, 1 passed" in done.stdout, done.stdout
     assert "kill zookeeper/1" in done.stdout
     assert "log of zookeeper/1" in done.stdout
-
-
-@pytest.mark.compat
-@pytest.mark.parametrize(
-    ("program", "command"),
-    [
-        ("go", ["go", "test", "-count=1", "."]),
-        ("node", ["node", "--test", "orders.test.mjs"]),
-        ("java", ["java", *QUICK_JAVA, "-cp", f"{ROOT}/.deps/kafka/lib/*", "Orders.java"]),
-    ],
-)
-def test_examples_in_other_languages(program: str, command: list[str]) -> None:
-    if shutil.which(program) is None or (program == "java" and not (ROOT / ".deps/kafka/lib").exists()):
-        pytest.skip(f"there is no {program}, or no Kafka client for it")
-    path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
-    # Each example says how to run it.
-    (source,) = (ROOT / "examples/testing").glob({"go": "*.go", "node": "*.mjs", "java": "*.java"}[program])
-    options = source.read_text().partition("// Run: quorate run ")[2].partition(" -- ")[0].split()
-    done = subprocess.run(
-        [sys.executable, "-m", "quorate", "run", *options, "--", *command],
-        cwd=source.parent,
-        env={**os.environ, "PATH": path},
-        capture_output=True,
-        text=True,
-        timeout=4 * TIMEOUT_S,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.slow

@@ -1,5 +1,0 @@
-module orders
-
-go 1.23
-
-require github.com/go-zookeeper/zk v1.0.4

@@ -1,0 +1,27 @@
+// Package shop is the application under test. It publishes orders to Kafka.
+package shop
+
+import (
+	"os"
+
+	"github.com/IBM/sarama"
+)
+
+// PlaceOrder publishes an order. With BUG=1, its producer has Sarama's default, and is not idempotent.
+func PlaceOrder(brokers []string, topic, item string) error {
+	config := sarama.NewConfig()
+	config.Producer.Return.Successes = true
+	config.Producer.RequiredAcks = sarama.WaitForAll
+	config.Producer.Idempotent = os.Getenv("BUG") == ""
+	config.Net.MaxOpenRequests = 1
+	// A new cluster needs a moment for the first producer id and for a new topic.
+	config.Producer.Transaction.Retry.Max = 600
+	config.Metadata.Retry.Max = 240
+	producer, err := sarama.NewSyncProducer(brokers, config)
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder(item)})
+	return err
+}
