@@ -121,6 +121,38 @@ def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+def run_transcript(mark: str, folder: Path) -> tuple[str, list[str]]:
+    """Run the last command of a transcript in the README. Return its output, and the lines that the README shows."""
+    command, *shown = snippets.snippet("../README.md", mark, "text").rpartition("$ ")[2].splitlines()
+    environment = {**os.environ, "PATH": os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))}
+    done = subprocess.run(
+        command.split(), cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, timeout=4 * TIMEOUT_S
+    )
+    return done.stdout, shown
+
+
+@pytest.mark.slow
+def test_the_transaction_of_the_readme(tmp_path: Path) -> None:
+    program = snippets.snippet("../README.md", "# order.py").replace("transaction()", f"transaction({TIMEOUT_S})")
+    (tmp_path / "order.py").write_text(program)
+    output, shown = run_transcript("python order.py", tmp_path)
+    assert output.splitlines() == shown
+
+
+@pytest.mark.soak
+def test_the_search_of_the_readme() -> None:
+    output, shown = run_transcript("quorate explore", ROOT)
+    assert {line.partition(" (")[0] for line in shown} <= {line.partition(" (")[0] for line in output.splitlines()}
+
+
+def test_the_readme_quotes_the_demos_as_they_are() -> None:
+    templates = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
+    patterns = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in templates]
+    for mark in ("make demo", "quorate demo"):
+        for line in snippets.snippet("../README.md", mark, "text").splitlines()[1:]:
+            assert re.fullmatch(rf"(?:\d\. |   [✓✗] )(?:{'|'.join(patterns)})", line), line
+
+
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
     text = (ROOT / "docs/guides/operations.md").read_text()
     shown = indented_after(text, "It prints\n")

@@ -478,14 +478,13 @@ def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> No
     ]
 
 
-@pytest.mark.parametrize("page", ["../README.md", "guides/transactions/index.md"])
-def test_the_documented_example(bank: Bank, page: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_documented_example(bank: Bank, capsys: pytest.CaptureFixture[str]) -> None:
     bank.pg_run("drop table if exists orders; create table orders (item text, amount int)")
     bank.my_run("drop table if exists stock")
     bank.my_run("create table stock (item varchar(20) primary key, amount int check (amount >= 0)) engine = InnoDB")
     bank.my_run("insert into stock values ('apples', 10)")
     program = (
-        snippets.snippet(page, "Coordinator(orders")
+        snippets.snippet("guides/transactions/index.md", "Coordinator(orders")
         .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
         .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
         .replace("MariaDB", bank.mariadb.participant_class.__name__)
