@@ -156,7 +156,7 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
         "fault": (
             "inject faults into the members of `quorate up`, for tests",
             "fault kill zookeeper/leader",
-            "fault cut kafka/2",
+            "fault cut zookeeper/follower",
             "fault heal",
         ),
     },
