@@ -13,7 +13,6 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.plugins import get_plugin_logger
 from mkdocs.structure.files import File, Files, InclusionLevel
-from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -76,13 +75,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             text = rewrite_links(path, targets) if path.suffix == ".md" else listing(path)
             files.append(File.generated(config, site_path(path), content=text, inclusion=InclusionLevel.NOT_IN_NAV))
     return files
-
-
-def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Give the home page the room of its table of contents, so that its code and output fit without wrapping."""
-    if page.is_homepage:
-        page.meta["hide"] = ["toc"]
-    return markdown
 
 
 def on_page_content(html: str, **_: object) -> str:
