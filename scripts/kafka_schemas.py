@@ -22,7 +22,7 @@ AREAS = {
     "groups": (
         "Consumer groups and their offsets",
         "FindCoordinator JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups "
-        "ListGroups DeleteGroups ConsumerGroupHeartbeat ConsumerGroupDescribe",
+        "ListGroups DeleteGroups ConsumerGroupHeartbeat ShareGroupHeartbeat ConsumerGroupDescribe",
     ),
     "transactions": (
         "Producer ids and transactions",
