@@ -171,6 +171,32 @@ services:
         assert part in lines
 
 
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"image": "valkey/valkey", "environment": {"VALKEY_EXTRA_FLAGS": "--requirepass x"}},
+        {"image": "redis", "command": ["sh", "-c", "redis-server \\\n  --requirepass x\n"]},
+    ],
+)
+def test_other_ways_to_set_a_password(translate: Translate, service: dict[str, object]) -> None:
+    assert translate(yaml.safe_dump({"services": {"a": service}})).set == {"redis": {"requirepass": "x"}}
+
+
+@pytest.mark.parametrize(
+    ("keys", "warning"),
+    [
+        ("ports: ['6379:6379', '16379:6379', 6379]", "nothing listens on its other ports: 16379"),
+        ("build: .", "its Dockerfile is not read"),
+        ("command: --loadmodule a.so --loadmodule b.so", "only the last loadmodule applies"),
+    ],
+)
+def test_what_is_left_out_is_reported(
+    translate: Translate, capsys: pytest.CaptureFixture[str], keys: str, warning: str
+) -> None:
+    translate(f"services: {{a: {{image: redis, {keys}}}}}")
+    assert f"warning: a: {warning}\n" in capsys.readouterr().err
+
+
 def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
     images = {"a": "redis", "b": "redis", "c": "apache/kafka", "d": "apache/kafka", "e": "zookeeper", "f": "zookeeper"}
     found = translate(yaml.safe_dump({"services": {name: {"image": image} for name, image in images.items()}}))
@@ -192,6 +218,8 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
         ("{a: {image: redis}, b: {image: redis, command: --slaveof a 1 --requirepass x}}", "b has another password"),
         ("{a: {image: bitnami/redis-sentinel}}", "need one Redis master with a known image, found 0"),
         ("{a: {image: consul, command: 'agent -hcl acl{enabled=true}'}}", "acl.enabled is not carried out"),
+        ("{a: {image: consul, configs: [{source: c, target: /consul/config/c.json}]}}", "c.json is not mounted"),
+        ("{a: {image: zookeeper, secrets: [s, {source: c, target: /conf/zoo.cfg}]}}", "/conf/zoo.cfg is not read"),
         ("{a: {image: redis, ports: ['${NO_SUCH_PORT:?see README}:1']}}", "NO_SUCH_PORT is required: see README"),
         ("{a: {image: redis, ports: [{}]}}", "a: its ports, variables, volumes or command are invalid"),
         ("{a: {image: postgres}}", "no service has a known image"),

@@ -55,7 +55,7 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     for container, _, port, *_, own_topics in (each for group in groups.values() for each in group if each.port):
         topics += [topic for topic in own_topics if topic.replicas <= brokers]
         container.warnings += [f"too few brokers to create {each.name}" for each in own_topics if each not in topics]
-        if closed := [str(host) for own, host in container.ports.items() if host and own != port]:
+        if closed := [str(host) for host in container.ports if host != container.published(port)]:
             container.warnings.append(f"nothing listens on its other ports: {', '.join(closed)}")
         for line in dict.fromkeys(container.warnings):
             report(f"warning: {container.name}: {line.removeprefix('the environment: ')}")

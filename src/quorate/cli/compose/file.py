@@ -70,12 +70,18 @@ def _env_file(path: Path, variables: Mapping[str, str]) -> dict[str, str]:
 
 
 class Container:
-    """One service of a compose file in ``folder``. ``ports`` and ``mounts`` map the container's to the host's."""
+    """One service of a compose file in ``folder``.
+
+    Attributes:
+        ports: The container's port for each fixed port of the host.
+        mounts: The host's path for each path in the container, or None if it comes from ``configs`` or ``secrets``.
+    """
 
     def __init__(self, name: str, service: Mapping[str, Any], folder: Path, variables: Mapping[str, str]) -> None:
         self.warnings: list[str] = []
         get = interpolate(service, variables, self.warnings).get
         self.name, self.image, self.on_host = name, get("image"), get("network_mode") == "host"
+        self.warnings += ["its Dockerfile is not read"] * bool(get("build"))
         self.count = int(get("scale") or (get("deploy") or {}).get("replicas", 1))
         self.environment: dict[str, str] = {}
         for entry in [get("env_file")] if isinstance(get("env_file"), str) else get("env_file") or ():
@@ -88,14 +94,18 @@ class Container:
                 self.environment[key] = variables[key] if value is None else value
         parts = (get(key) or [] for key in ("entrypoint", "command"))
         self.words = [word for part in parts for word in (shlex.split(part) if isinstance(part, str) else part)]
+        self.has_ports = self.on_host or bool(get("ports"))
         self.ports: dict[int, int] = {}
         for entry in get("ports") or ():
             if not isinstance(entry, str):
                 entry = f"{entry.get('published', '')}:{entry['target']}/{entry.get('protocol', 'tcp')}"
-            if match := _PORTS.fullmatch(entry if ":" in entry else f":{entry}"):
+            if (match := _PORTS.fullmatch(entry)) and int(match[1] or 0):
                 for offset, port in enumerate(range(int(match[2]), int(match[3] or match[2]) + 1)):
-                    self.ports[port] = int(match[1]) + offset if match[1] else 0
-        self.mounts: dict[str, Path] = {}
+                    self.ports[int(match[1]) + offset] = port
+        self.mounts: dict[str, Path | None] = {}
+        for entry in (*(get("configs") or ()), *(get("secrets") or ())):
+            if not isinstance(entry, str) and "target" in entry:
+                self.mounts[os.path.normpath(entry["target"])] = None
         for entry in get("volumes") or ():
             source, *rest = entry.split(":") if isinstance(entry, str) else (entry.get("source", ""), entry["target"])
             if rest and source.startswith((".", "/", "~")):
@@ -103,9 +113,10 @@ class Container:
 
     def published(self, port: int) -> int:
         """Return the host's port for one of the container's, or 0 if it has no fixed one."""
-        return port if self.on_host else self.ports.get(port, 0)
+        return port if self.on_host else next((host for host, own in self.ports.items() if own == port), 0)
 
     def host_path(self, path: str) -> Path:
-        for target in sorted(filter(Path(path).is_relative_to, self.mounts), reverse=True):
-            return self.mounts[target] / Path(path).relative_to(target)
+        target = max(filter(Path(path).is_relative_to, self.mounts), default="")
+        if source := self.mounts.get(target):
+            return source / Path(path).relative_to(target)
         raise ConfigError(f"{path} is not mounted from this machine, so its settings are unknown")

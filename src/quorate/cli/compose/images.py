@@ -17,6 +17,7 @@ _LOCAL = ("localhost", "127.0.0.1")
 _CONFIG_MOUNT = re.compile(r".*/((server|kafka|zookeeper)\.properties|zoo\.cfg|conf|config)")
 _SECURITY = re.compile(r"(?i)ssl|tls|secure|auth|\bacl(?!log)|_acl|^user$|_user|password|cert_file|verify_|^include$")
 _REDIS_LAYOUT = r"|masterauth|auth-pass|protected-mode|pidfile|unixsocket.*|supervised|.*(announce|resolve|known)-.*"
+_REPEATABLE = ("client-output-buffer-limit", "loadmodule", "rename-command", "save")
 _BITNAMI = {
     "REDIS_(SENTINEL_)?PORT_NUMBER": "port",
     "REDIS_AOF_ENABLED": "appendonly",
@@ -58,7 +59,7 @@ def _check_start(container: Container) -> None:
 
 
 def _kafka(container: Container) -> Server | str:
-    if container.words and not ((container.ports or container.on_host) and "KAFKA_" in str(container.environment)):
+    if container.words and not (container.has_ports and "KAFKA_" in str(container.environment)):
         return "it has its own command; --topic creates topics"
     _check_start(container)
     ignored, key = IgnoredSettings(), "authorizer.class.name"
@@ -91,7 +92,7 @@ def _kafka(container: Container) -> Server | str:
 
 
 def _zookeeper(container: Container) -> Server | str:
-    if container.words and not (container.ports or container.on_host):
+    if container.words and not container.has_ports:
         return "it has its own command"
     _check_start(container)
     found = environment.written(container.environment)
@@ -108,9 +109,10 @@ def _arguments(container: Container, program: str) -> list[str]:
     """Return the command's words after those that match ``program``."""
     words = container.words
     if re.fullmatch(r"(.*/)?(ba)?sh -\w*c", " ".join(words[:2])):
-        if re.search(r"[;&|<>`\n]|\$\(", words[2].strip()):
+        script = words[2].replace("\\\n", "").strip()
+        if re.search(r"[;&|<>`\n]|\$\(", script):
             raise ConfigError("its script is not run, so its settings are unknown")
-        words = shlex.split(interpolate(words[2], container.environment, container.warnings))
+        words = shlex.split(interpolate(script, container.environment, container.warnings))
     while words and re.fullmatch(rf"(.*/)?(exec|(docker-entrypoint|run)\.sh|{program})", words[0]):
         words = words[1:]
     return words
@@ -130,6 +132,8 @@ def _redis(container: Container) -> Server | str:
         found |= {key: values[name] for each, key in _BITNAMI.items() for name in values if re.fullmatch(each, name)}
         others = _without("|".join([*_BITNAMI, "(?!REDIS_).*"]), values)
         container.warnings += [f"{name} has no effect here" for name in others]
+    elif "valkey" in container.image:
+        words = [*words, *container.environment.get("VALKEY_EXTRA_FLAGS", "").split()]
     # As in Redis, an option may have its value in the same word.
     files, *lines = "".join(f"\n{w[2:]}" if w[:2] == "--" else f" {split_args.quoted(w)}" for w in words).split("\n")
     lines[:0] = [line for path in split_args.words(files) for line in read_text(container.host_path(path)).splitlines()]
@@ -141,7 +145,7 @@ def _redis(container: Container) -> Server | str:
             elif len(rest) > 1 and rest.pop(0) != found.get("master-name"):
                 raise ConfigError("it monitors several masters, expected one")
         key = key.lower().replace("slaveof", "replicaof")
-        container.warnings += [f"only the last {key} applies"] * (key in found and key in ("rename-command", "save"))
+        container.warnings += [f"only the last {key} applies"] * (key in found and key in _REPEATABLE)
         found[key] = "".join(rest) if key == "requirepass" else split_args.joined(rest)
     if found.get("cluster-enabled") == "yes":
         return "Redis Cluster"
