@@ -20,7 +20,7 @@ jobs:
       - name: Use every service of the wheel
         run: |
           .venv/bin/pip install --force-reinstall --no-deps dist/*.whl
-          .venv/bin/pip install --constraint requirements/test.txt py-consul py-eureka-client
+          .venv/bin/pip install --constraint requirements/test.txt -r requirements/demo.txt py-consul py-eureka-client
           .venv/bin/python tests/compat/packaging/smoke.py
       - uses: actions/upload-artifact@v5
         with:
