@@ -60,7 +60,7 @@ def render(result: Result, fixtures: Mapping[str, str] | None = None) -> str:
     """Return the report. With the names of the test's ``fixtures`` by service, its rules are in Python."""
     if result.error:
         first, _, rest = result.error.partition("\n")
-        return printable(f"{first}\n{indent(rest, '    ')}".rstrip() + "\n", keep="\n")
+        return printable(f"{first}\n{indent(rest, '    ')}".expandtabs(4).rstrip() + "\n", keep="\n")
     blocks = [_finding(result, finding, fixtures) for finding in result.findings]
     blocks += [*_remarks(result), _tried(result.trials), _list("Not tried:", _not_tried(result)), summary(result)]
     return printable("\n\n".join(filter(None, blocks)).expandtabs(4) + "\n", keep="\n")

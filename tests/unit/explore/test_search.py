@@ -144,6 +144,12 @@ def test_a_test_that_fails_without_faults_is_an_error(passes: int, error: str) -
     assert not result.findings
 
 
+def test_the_report_of_an_error_expands_the_tabs_of_the_failure() -> None:
+    result = searched(Scripted(lambda rule: Ending.ASSERTION_FAILED))
+    result.error += "\nFAIL\tshop"
+    assert report.render(result).endswith("    FAIL    shop\n")
+
+
 def test_a_test_without_requests_is_an_error() -> None:
     subject = Scripted(fails_at())
     subject.requests = []
