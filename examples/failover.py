@@ -3,12 +3,14 @@
 Usage: failover.py HOST:PORT[,HOST:PORT...]
 """
 
+import logging
 import sys
 import time
 
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import KazooException
 
+logging.getLogger("kazoo").setLevel(logging.ERROR)  # kazoo would warn of each attempt to reconnect.
 zk = KazooClient(sys.argv[1], connection_retry={"max_tries": -1, "delay": 0.01, "max_delay": 0.1})
 zk.start()
 zk.ensure_path("/account")

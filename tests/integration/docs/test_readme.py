@@ -95,7 +95,7 @@ def test_failover_transcript_matches_real_run(up: Up) -> None:
     words = command.removeprefix("$ python ").replace(ADDRESSES, up.addresses).split()
     for kill_leader in (False, True):  # The second run finds the znodes of the first.
         with subprocess.Popen(
-            [sys.executable, *words], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+            [sys.executable, *words], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         ) as writer:
             assert writer.stdout is not None
             assert writer.stdout.readline() == f"{lines[0]}\n"
