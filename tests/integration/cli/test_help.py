@@ -91,6 +91,7 @@ def test_typo_gets_a_suggestion(line: str, suggestion: str, where: str) -> None:
     ("line", "same"),
     [
         ("help", "--help"),
+        ("help version", "--help"),
         ("help topic create", "topic create --help"),
         ("help run true", "run --help"),
         ("topic help", "topic --help"),

@@ -339,7 +339,9 @@ def dispatch(words: Sequence[str]) -> int:
     """Parse the arguments, run the subcommand, and return its exit status."""
     name, *rest = words or [""]
     if name == "help" and rest:
-        if rest[0] not in COMMANDS:
+        if rest[0] == "version":
+            root_parser().parse_args(["--help"])
+        elif rest[0] not in COMMANDS:
             root_parser().parse_args(rest)
         else:
             # Only parse: a command such as `run` takes --help for a word of the program that it runs.
