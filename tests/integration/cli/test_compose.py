@@ -186,6 +186,9 @@ def test_other_ways_to_set_a_password(translate: Translate, service: dict[str, o
     ("keys", "warning"),
     [
         ("ports: ['6379:6379', '16379:6379', 6379]", "nothing listens on its other ports: 16379"),
+        ("colour: red", "colour has no effect here"),
+        ("environment: [REDIS_PASSWORD=x]", "REDIS_PASSWORD has no effect here"),
+        ("volumes: ['./r.conf:/etc/r.conf', 'data:/data']", "/etc/r.conf is not read"),
         ("build: .", "its Dockerfile is not read"),
         ("command: --loadmodule a.so --loadmodule b.so", "only the last loadmodule applies"),
     ],
@@ -195,6 +198,41 @@ def test_what_is_left_out_is_reported(
 ) -> None:
     translate(f"services: {{a: {{image: redis, {keys}}}}}")
     assert f"warning: a: {warning}\n" in capsys.readouterr().err
+
+
+def test_harmless_settings_are_accepted(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
+    found = translate("""
+services:
+  off: {image: redis, deploy: {replicas: 0}}
+  consul: {image: consul, environment: {CONSUL_LOCAL_CONFIG: '{"acl": {"enabled": false, "default_policy": "deny"}}'}}
+  kafka:
+    image: wurstmeister/kafka
+    restart: always
+    ports: ["9092:9092"]
+    volumes: ["/var/run/docker.sock:/var/run/docker.sock", "./data:/kafka"]
+    environment: {HOSTNAME_COMMAND: exit 1, KAFKA_ZOOKEEPER_CONNECT: "zoo:2181", TZ: UTC}
+""")
+    assert (found.services, found.port, found.advertise) == ("consul=1,kafka=1", {"kafka/1": 9092}, "localhost")
+    assert capsys.readouterr().err.replace("quorate: ", "").splitlines()[2:] == [
+        "not starting off (it has no replicas)",
+        "warning: kafka: HOSTNAME_COMMAND is not run; localhost replaces its output",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("image", "volume", "name", "message"),
+    [
+        ("consul", "/consul", "config/a.hcl", "acl.enabled is not carried out"),
+        ("bitnami/kafka", "/bitnami/kafka", "config/server.properties", "/bitnami/kafka/config is not read"),
+    ],
+)
+def test_settings_inside_a_mounted_folder_are_found(
+    translate: Translate, file: Path, image: str, volume: str, name: str, message: str
+) -> None:
+    (file.parent / "config").mkdir()
+    (file.parent / name).write_text("acl { enabled = true }")
+    with pytest.raises(UsageError, match=message):
+        translate(f"services: {{a: {{image: {image}, volumes: ['.:{volume}']}}}}")
 
 
 def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
@@ -222,6 +260,22 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
         ("{a: {image: zookeeper, secrets: [s, {source: c, target: /conf/zoo.cfg}]}}", "/conf/zoo.cfg is not read"),
         ("{a: {image: redis, ports: ['${NO_SUCH_PORT:?see README}:1']}}", "NO_SUCH_PORT is required: see README"),
         ("{a: {image: redis, ports: [{}]}}", "a: its ports, variables, volumes or command are invalid"),
+        ("{a: {image: redis, ports: ['63 79:6379']}}", "invalid port '63 79:6379'"),
+        ("{a: {image: redis, ports: ['70000:6379']}}", "invalid port '70000:6379'"),
+        ("{a: {image: redis, post_start: [{command: ./users.sh}]}}", "post_start is not carried out"),
+        ("{a: {image: consul, volumes_from: [b]}}", "volumes_from is not carried out"),
+        ("{a: {image: other/redis, environment: [REDIS_PASSWORD=x]}}", "REDIS_PASSWORD is not carried out"),
+        ("{a: {image: redis, entrypoint: /s/run.sh, volumes: ['./s:/s']}}", "its script is not run"),
+        ("{a: {image: bitnami/redis, volumes: ['./r:/opt/bitnami/redis/etc/redis.conf']}}", "redis.conf is not read"),
+        ("{a: {image: zookeeper, volumes: ['./j:/conf/java.env']}}", "java.env is not read"),
+        ("{a: {image: zookeeper, environment: [JVMFLAGS_FILE=/f]}}", "JVMFLAGS_FILE is not carried out"),
+        ("{a: {image: apache/kafka, volumes: ['shared:/mnt/shared/config']}}", "config is not read"),
+        ("{a: {image: consul, command: agent -config-dir /consul/config/more}}", "more is not mounted"),
+        ("{a: {image: zookeeper, environment: [ZOO_CONF_DIR=/x]}}", "ZOO_CONF_DIR is not carried out"),
+        ("{a: {image: bitnami/redis, environment: [REDIS_OVERRIDES_FILE=/x]}}", "OVERRIDES_FILE is not carried out"),
+        ("{a: {image: consul, command: agent -https-port 8501}}", "ports.https is not carried out"),
+        ("{a: {image: redis, command: sh -c 'redis-server --requirepass $$0' x}}", "its script is not run"),
+        ("{a: {image: redis, ports: ['1:6379:6379']}}", "invalid port '1:6379:6379'"),
         ("{a: {image: postgres}}", "no service has a known image"),
         ("[", r"compose.yml:1: invalid YAML"),
         ("[]", "expected a compose file"),

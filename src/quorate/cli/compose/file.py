@@ -14,7 +14,9 @@ from quorate.zookeeper.config.parser import read_file
 
 _REFERENCE = re.compile(r"\$(?:\$|([^\W\d]\w*)|\{(\w+)(?:(:?)([-+?])((?:[^{}]|\{[^{}]*\})*))?\})")
 _ASSIGNMENT = re.compile(r"""(?m)^[ \t]*(?:export +)?([\w.-]+) *[=:] *(?:'([^']*)'|"((?:\\.|[^"\\])*)"|(.*))""")
-_PORTS = re.compile(r"(?:.*:)??(\d*)(?:-\d+)?:(\d+)(?:-(\d+))?(?:/tcp)?")
+_ADDRESS = r"|\d+\.\d+\.\d+\.\d+|\[?[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*\]?"
+_PORTS = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-\d+)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?")
+_LAST_PORT = 65535
 
 
 class _Loader(yaml.SafeLoader):  # type: ignore[misc]
@@ -69,54 +71,108 @@ def _env_file(path: Path, variables: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
+def _environment(service: Mapping[str, Any], folder: Path, variables: Mapping[str, str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    files = service.get("env_file") or []
+    for entry in [files] if isinstance(files, str) else files:
+        if isinstance(entry, str):
+            found |= _env_file(folder / entry, variables)
+        elif entry.get("required") != "false" or (folder / entry["path"]).exists():
+            found |= _env_file(folder / entry["path"], variables)
+    own = service.get("environment") or {}
+    if isinstance(own, list):
+        parts = [entry.partition("=") for entry in own]
+        own = {name: value if equals else None for name, equals, value in parts}
+    for name, value in own.items():
+        if value is not None:
+            found[name] = value
+        elif name in variables:
+            found[name] = variables[name]
+    return found
+
+
+def _words(command: str | list[str] | None) -> list[str]:
+    return shlex.split(command) if isinstance(command, str) else command or []
+
+
+def _ports(service: Mapping[str, Any]) -> dict[int, int]:
+    found = {}
+    for entry in service.get("ports") or ():
+        if not isinstance(entry, str):
+            entry = f"{entry.get('published', '')}:{entry['target']}/{entry.get('protocol', 'tcp')}"
+        match = _PORTS.fullmatch(entry)
+        if not match or any(int(number or 0) > _LAST_PORT for number in match.group(1, 2, 3)):
+            raise ConfigError(f"invalid port {entry!r}, expected a form such as 6379:6379")
+        published, first, last, protocol = match.groups()
+        if int(published or 0) and protocol in (None, "tcp"):
+            for offset, port in enumerate(range(int(first), int(last or first) + 1)):
+                found[int(published) + offset] = port
+    return found
+
+
+def _mounts(service: Mapping[str, Any], folder: Path) -> dict[str, Path | None]:
+    found: dict[str, Path | None] = {}
+    for key, parent in (("configs", "/"), ("secrets", "/run/secrets")):
+        for entry in service.get(key) or ():
+            target = entry if isinstance(entry, str) else entry.get("target") or entry["source"]
+            found[os.path.join(parent, target)] = None
+    for entry in service.get("volumes") or ():
+        if isinstance(entry, str) and ":" not in entry:
+            continue  # An anonymous volume has only the image's own files.
+        source, target = entry.split(":")[:2] if isinstance(entry, str) else (entry.get("source", ""), entry["target"])
+        if source.startswith((".", "/", "~")) or (isinstance(entry, dict) and entry.get("type") == "bind"):
+            found[target] = folder / os.path.expanduser(source)
+        elif source:
+            found[target] = None
+    return {os.path.normpath(target): source for target, source in found.items()}
+
+
 class Container:
     """One service of a compose file in ``folder``.
 
     Attributes:
+        words: The entry point and the command.
         ports: The container's port for each fixed port of the host.
-        mounts: The host's path for each path in the container, or None if it comes from ``configs`` or ``secrets``.
+        mounts: The host's path for each path in the container, or None for a named volume, a config or a secret.
+        used_mounts: The mounts from which ``host_path`` has returned a path.
     """
 
     def __init__(self, name: str, service: Mapping[str, Any], folder: Path, variables: Mapping[str, str]) -> None:
         self.warnings: list[str] = []
-        get = interpolate(service, variables, self.warnings).get
-        self.name, self.image, self.on_host = name, get("image"), get("network_mode") == "host"
-        self.warnings += ["its Dockerfile is not read"] * bool(get("build"))
-        self.count = int(get("scale") or (get("deploy") or {}).get("replicas", 1))
-        self.environment: dict[str, str] = {}
-        for entry in [get("env_file")] if isinstance(get("env_file"), str) else get("env_file") or ():
-            file = folder / (entry if isinstance(entry, str) else entry["path"])
-            if isinstance(entry, str) or entry.get("required") != "false" or file.exists():
-                self.environment |= _env_file(file, variables)
-        own = get("environment") or {}
-        for key, value in own.items() if isinstance(own, dict) else ([*each.split("=", 1), None][:2] for each in own):
-            if value is not None or key in variables:
-                self.environment[key] = variables[key] if value is None else value
-        parts = (get(key) or [] for key in ("entrypoint", "command"))
-        self.words = [word for part in parts for word in (shlex.split(part) if isinstance(part, str) else part)]
-        self.has_ports = self.on_host or bool(get("ports"))
-        self.ports: dict[int, int] = {}
-        for entry in get("ports") or ():
-            if not isinstance(entry, str):
-                entry = f"{entry.get('published', '')}:{entry['target']}/{entry.get('protocol', 'tcp')}"
-            if (match := _PORTS.fullmatch(entry)) and int(match[1] or 0):
-                for offset, port in enumerate(range(int(match[2]), int(match[3] or match[2]) + 1)):
-                    self.ports[int(match[1]) + offset] = port
-        self.mounts: dict[str, Path | None] = {}
-        for entry in (*(get("configs") or ()), *(get("secrets") or ())):
-            if not isinstance(entry, str) and "target" in entry:
-                self.mounts[os.path.normpath(entry["target"])] = None
-        for entry in get("volumes") or ():
-            source, *rest = entry.split(":") if isinstance(entry, str) else (entry.get("source", ""), entry["target"])
-            if rest and source.startswith((".", "/", "~")):
-                self.mounts[os.path.normpath(rest[0])] = folder / os.path.expanduser(source)
+        service = interpolate(service, variables, self.warnings)
+        self.name = name
+        self.keys = [key for key, value in service.items() if value]
+        self.image = service["image"]
+        self.count = int(service.get("scale") or (service.get("deploy") or {}).get("replicas", 1))
+        self.environment = _environment(service, folder, variables)
+        self.words = _words(service.get("entrypoint")) + _words(service.get("command"))
+        self.on_host = service.get("network_mode") == "host"
+        self.has_ports = self.on_host or "ports" in self.keys
+        self.ports = _ports(service)
+        self.mounts = _mounts(service, folder)
+        self.used_mounts: set[str] = set()
 
     def published(self, port: int) -> int:
         """Return the host's port for one of the container's, or 0 if it has no fixed one."""
-        return port if self.on_host else next((host for host, own in self.ports.items() if own == port), 0)
+        if self.on_host:
+            return port
+        return next((host for host, own in self.ports.items() if own == port), 0)
+
+    def mount_of(self, path: str) -> str:
+        """Return the innermost mount that contains ``path``, or an empty string."""
+        return max(filter(Path(path).is_relative_to, self.mounts), default="")
+
+    def has_file(self, path: str) -> bool:
+        """Return whether a mount puts a file or folder of this machine at ``path``."""
+        target = self.mount_of(path)
+        source = self.mounts.get(target)
+        return source is not None and os.path.exists(source / Path(path).relative_to(target))
 
     def host_path(self, path: str) -> Path:
-        target = max(filter(Path(path).is_relative_to, self.mounts), default="")
-        if source := self.mounts.get(target):
-            return source / Path(path).relative_to(target)
-        raise ConfigError(f"{path} is not mounted from this machine, so its settings are unknown")
+        """Return the path on this machine of a file that the caller is going to read."""
+        target = self.mount_of(path)
+        source = self.mounts.get(target)
+        if source is None:
+            raise ConfigError(f"{path} is not mounted from this machine, so its settings are unknown")
+        self.used_mounts.add(target)
+        return source / Path(path).relative_to(target)

@@ -1,21 +1,40 @@
 """The servers that the common images make of a container's variables and command. Errors are ConfigError."""
 
+import os
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.cli.compose import unread
 from quorate.cli.compose.file import Container, interpolate, read_text
-from quorate.common.settings import IgnoredSettings
+from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, Setting
 from quorate.consul.config import sources
 from quorate.errors import ConfigError
 from quorate.kafka.config import parser, security, server, supported, variables, zookeeper_mode
 from quorate.sentinel.protocol import split_args
 from quorate.zookeeper.config import environment
 
+_SEVERAL = "several members"
+"""The ``cluster`` of every server that names other members."""
+_SCRIPT = "its script is not run, so its settings are unknown"
 _LOCAL = ("localhost", "127.0.0.1")
-_CONFIG_MOUNT = re.compile(r".*/((server|kafka|zookeeper)\.properties|zoo\.cfg|conf|config)")
-_SECURITY = re.compile(r"(?i)ssl|tls|secure|auth|\bacl(?!log)|_acl|^user$|_user|password|cert_file|verify_|^include$")
+_JAVA_CONFIG_MOUNTS = (
+    r"(?!.*(log4j|client|consumer|producer)[^/]*$).*\.(properties|cfg|template)"
+    r"|.*/(conf|config|kraft|java\.env|zookeeper-env\.sh)"
+    r"|/etc/kafka(/docker.*)?|/etc/confluent.*|/mnt/shared|/opt/(bitnami/)?\w+"
+)
+_BITNAMI_KAFKA_CONFIG = "/bitnami/kafka/config"
+_KAFKA_VARIABLES = (
+    r"KAFKA_\w+|CLUSTER_ID|CREATE_TOPICS|(HOSTNAME|PORT|BROKER_ID|RACK)_COMMAND|JMX_?PORT"
+    r"|CONFLUENT_(METRICS|SUPPORT)_\w+|ZOOKEEPER_SASL_ENABLED"
+)
+"""The variables that Kafka's parser carries out or reports."""
+_DEBEZIUM_VARIABLES = r"ZOOKEEPER_CONNECT|(NODE|BROKER)_ID|(ADVERTISED_)?(HOST_NAME|PORT)"
+_ZOOKEEPER_LAYOUT = r"standaloneEnabled|quorumListenOnAllIPs|peerType|(admin|metricsProvider)\..*"
+_OFFICIAL_REDIS = r"((.*/)?library/|docker\.io/)?redis([:@].*)?|(.*/)?valkey/valkey([:@].*)?"
+_CONSUL_CONFIG = "/consul/config"
+_CONSUL_LAYOUT = r"ports\.(http|serf_.*|server)|ui(_config.*)?|log_level|(advertise|retry|start|rejoin)_.*|encrypt"
 _REDIS_LAYOUT = r"|masterauth|auth-pass|protected-mode|pidfile|unixsocket.*|supervised|.*(announce|resolve|known)-.*"
 _REPEATABLE = ("client-output-buffer-limit", "loadmodule", "rename-command", "save")
 _BITNAMI = {
@@ -42,67 +61,105 @@ class Server(NamedTuple):
     topics: Sequence[server.InitialTopic] = ()
 
 
-def _without(layout: str, settings: Mapping[str, str]) -> dict[str, str]:
-    """Drop the keys that match ``layout``, which only connect the containers. Refuse the others for security."""
-    found = {key: value for key, value in settings.items() if not re.fullmatch(layout, key)}
-    for key, value in found.items():
-        if _SECURITY.search(key) and not re.fullmatch(r"(?i)|0|no|false|none|default on nopass .*", value):
-            raise ConfigError(f"{key} is not carried out, and ignoring it would be unsafe")
+def _check_java_start(container: Container) -> None:
+    """Check that only the variables configure a Kafka or ZooKeeper server."""
+    unread.check_mounts(container, _JAVA_CONFIG_MOUNTS)
+    if container.has_file(f"{_BITNAMI_KAFKA_CONFIG}/server.properties"):
+        raise ConfigError(f"{_BITNAMI_KAFKA_CONFIG} is not read, and ignoring it would be unsafe")
+    if match := re.search(r"(?i)--override|sasl|ssl|jaas|authoriz|authProvider|kafka-acls", " ".join(container.words)):
+        raise ConfigError(f"{match[0]} in its command is not read, and ignoring it would be unsafe")
+    if container.words:
+        container.warnings.append("its command is not run; only its variables apply")
+
+
+def _kafka_environment(container: Container) -> dict[str, str]:
+    """Return the variables for Kafka's parser, without those that need the container's files or programs."""
+    handled = [_KAFKA_VARIABLES, *JAVA_OPTIONS]
+    if "ZOOKEEPER_CONNECT" in container.environment:
+        handled.append(_DEBEZIUM_VARIABLES)
+    unread.check_variables(container, "|".join(handled))
+    found = {}
+    for name, value in container.environment.items():
+        if name.startswith("KAFKA_SSL_"):
+            container.warnings.append("KAFKA_SSL_* has no effect here, because no listener with TLS is opened")
+        else:
+            found[name] = value.replace("_{HOSTNAME_COMMAND}", "localhost")
+    if found.pop("HOSTNAME_COMMAND", ""):
+        container.warnings.append("HOSTNAME_COMMAND is not run; localhost replaces its output")
+        if "KAFKA_LISTENERS" not in found:
+            found.setdefault("KAFKA_ADVERTISED_HOST_NAME", "localhost")
     return found
 
 
-def _check_start(container: Container) -> None:
-    """Check that only the variables configure a Kafka or ZooKeeper server."""
-    for each in (*filter(_CONFIG_MOUNT.fullmatch, container.mounts), *re.findall("--override", str(container.words))):
-        raise ConfigError(f"{each} is not read, and ignoring it would be unsafe")
-    container.warnings += ["its command is not run; only its variables apply"] * bool(container.words)
+def _client_listener(container: Container, config: server.ServerConfig) -> tuple[int, str]:
+    """Return the port and the advertised host of the one listener that is opened."""
+    ranked = []
+    for each in config.listeners:
+        host, port = each.advertised or ("", 0)
+        rank = (not container.published(each.port), host not in _LOCAL, each.protocol != server.PLAINTEXT)
+        ranked.append((rank, each, host, port))
+    _, listener, host, port = min(ranked, key=lambda entry: entry[0])
+    if listener.protocol != server.PLAINTEXT:
+        raise ConfigError(f"the listener {listener.name} uses {listener.protocol}, and ignoring that would be unsafe")
+    if host not in _LOCAL or port != container.published(listener.port):
+        container.warnings.append(f"it advertises its address on this machine, not {host}:{port}")
+    return listener.port, host
+
+
+def _kafka_settings(container: Container, found: Mapping[str, Setting]) -> dict[str, str]:
+    own = {"default.replication.factor": "1", "min.insync.replicas": "1"}  # `quorate up` raises Kafka's defaults.
+    for key, setting in found.items():
+        is_supported = key in supported.SUPPORTED_SETTINGS or key in security.AUTHORIZER_SETTINGS
+        is_layout = re.search(r"listener|inter\.|^controller", key)
+        if key.startswith("listener.name."):
+            container.warnings.append(f"{key} has no effect here")
+        elif is_supported and not is_layout and setting.source != variables.SOURCE:
+            own[key] = setting.value
+    return own
 
 
 def _kafka(container: Container) -> Server | str:
     if container.words and not (container.has_ports and "KAFKA_" in str(container.environment)):
         return "it has its own command; --topic creates topics"
-    _check_start(container)
-    ignored, key = IgnoredSettings(), "authorizer.class.name"
-    # No listener with TLS is opened, so its files are not needed.
-    image = variables.read({k: v for k, v in container.environment.items() if "KAFKA_SSL_" not in k}, [], ignored)
+    _check_java_start(container)
+    ignored = IgnoredSettings()
+    image = variables.read(_kafka_environment(container), [], ignored)
     found = {each.key: each for each in image.settings}
-    if key in found and found[key].value.endswith("AclAuthorizer"):  # KRaft mode has its successor.
-        found[key] = found[key]._replace(value=security.AUTHORIZER)
+    authorizer = found.get("authorizer.class.name")
+    if authorizer and authorizer.value.endswith("AclAuthorizer"):  # KRaft mode has its successor.
+        found[authorizer.key] = authorizer._replace(value=security.AUTHORIZER)
     old = zookeeper_mode.ZooKeeperSettings(found, ignored) if zookeeper_mode.is_used(found) else None
     settings = old.kraft_settings(1) if old else list(found.values())
     config = parser.build(settings, variables.SOURCE, container.name, image.environ, ignored, serves=False)
     container.warnings += [each for each in ignored.warnings if not each.startswith("/")]  # not about this machine
     if not config.listeners:
         return "each broker is also a controller"
-    listeners = [(each, *(each.advertised or ("", 0))) for each in config.listeners]
-    listeners.sort(key=lambda x: (not container.published(x[0].port), x[1] not in _LOCAL, x[0].protocol != "PLAINTEXT"))
-    listener, host, port = listeners[0]
-    if listener.protocol != server.PLAINTEXT:
-        raise ConfigError(f"the listener {listener.name} uses {listener.protocol}, and ignoring that would be unsafe")
-    if host not in _LOCAL or port != container.published(listener.port):
-        container.warnings.append(f"it advertises its address on this machine, not {host}:{port}")
-    own = {"default.replication.factor": "1", "min.insync.replicas": "1"}  # `quorate up` raises Kafka's defaults.
-    for each in found.values():
-        is_carried = each.key in supported.SUPPORTED_SETTINGS or each.key in security.AUTHORIZER_SETTINGS
-        if is_carried and each.source != variables.SOURCE and not re.search(r"listener|inter\.|^controller", each.key):
-            own[each.key] = each.value
-    controllers = {address for address, _ in config.voters.values()} - {*_LOCAL}
-    cluster = (set(old.servers), old.chroot) if old else len(config.voters) > 1 or controllers or container.name
-    return Server(container, "kafka", listener.port, own, cluster, host, image.initial_topics)
+    port, host = _client_listener(container, config)
+    cluster: object
+    if old:
+        cluster = (set(old.servers), old.chroot)
+    elif len(config.voters) > 1:
+        cluster = _SEVERAL
+    else:
+        controllers = {address for address, _ in config.voters.values() if address not in _LOCAL}
+        cluster = controllers or container.name
+    return Server(container, "kafka", port, _kafka_settings(container, found), cluster, host, image.initial_topics)
 
 
 def _zookeeper(container: Container) -> Server | str:
     if container.words and not container.has_ports:
         return "it has its own command"
-    _check_start(container)
+    _check_java_start(container)
+    unread.check_variables(container, "|".join([r"ZOO(KEEPER)?_(?!CONF_DIR)\w+|ALLOW_ANONYMOUS_LOGIN", *JAVA_OPTIONS]))
     found = environment.written(container.environment)
-    settings = _without(r"standaloneEnabled|quorumListenOnAllIPs|peerType|(admin|metricsProvider)\..*", found)
+    settings = unread.without(_ZOOKEEPER_LAYOUT, found)
     config = environment.parse(container.environment, lambda path: b"", lambda path: False)
     container.warnings += [each for each in config.warnings if each.startswith("the environment: ZOO")]
     if "4lw.commands.whitelist" in settings:
         settings["4lw.commands.whitelist"] += ",srvr,mntr,cons"  # `quorate status` needs these.
-    cluster = sum(key.startswith("server.") for key in found) > 1 or container.name
-    return Server(container, "zookeeper", (config.client_address or ("", 0))[1], settings, cluster)
+    members = [key for key in found if key.startswith("server.")]
+    _, port = config.client_address or ("", 0)
+    return Server(container, "zookeeper", port, settings, _SEVERAL if len(members) > 1 else container.name)
 
 
 def _arguments(container: Container, program: str) -> list[str]:
@@ -110,12 +167,58 @@ def _arguments(container: Container, program: str) -> list[str]:
     words = container.words
     if re.fullmatch(r"(.*/)?(ba)?sh -\w*c", " ".join(words[:2])):
         script = words[2].replace("\\\n", "").strip()
-        if re.search(r"[;&|<>`\n]|\$\(", script):
-            raise ConfigError("its script is not run, so its settings are unknown")
+        if words[3:] or re.search(r"[;&|<>`\n]|\$\(", script):
+            raise ConfigError(_SCRIPT)
         words = shlex.split(interpolate(script, container.environment, container.warnings))
     while words and re.fullmatch(rf"(.*/)?(exec|(docker-entrypoint|run)\.sh|{program})", words[0]):
+        if container.mount_of(words[0]) or words[0].startswith("."):
+            raise ConfigError(_SCRIPT)
         words = words[1:]
     return words
+
+
+def _bitnami_redis(container: Container, words: list[str], is_sentinel: bool) -> tuple[dict[str, str], list[str]]:
+    """Return the settings of Bitnami's variables, and the arguments that its script gives the server."""
+    password = "REDIS_SENTINEL_PASSWORD" if is_sentinel else "REDIS_PASSWORD"
+    unread.check_variables(container, "|".join([password, *_BITNAMI]).replace("REDIS_", "(REDIS|VALKEY)_"))
+    values = {name.replace("VALKEY_", "REDIS_"): value for name, value in container.environment.items() if value}
+    found = {"requirepass": values.get(password, "")}
+    for pattern, key in _BITNAMI.items():
+        for name, value in values.items():
+            if re.fullmatch(pattern, name):
+                found[key] = value
+    files = [path for path in container.mounts if "/mounted-etc" in path]
+    return found, [*files, *words, *shlex.split(values.get("REDIS_EXTRA_FLAGS", ""))]
+
+
+def _redis_lines(container: Container, words: list[str]) -> list[list[str]]:
+    """Return the words of each directive in the files and options that the arguments name."""
+    text = ""
+    for word in words:
+        # As in Redis, an option may have its value in the same word.
+        text += f"\n{word[2:]}" if word.startswith("--") else f" {split_args.quoted(word)}"
+    files, *options = text.split("\n")
+    lines = []
+    for path in split_args.words(files):
+        lines += read_text(container.host_path(path)).splitlines()
+    return [split_args.words(line) for line in lines + options if line.strip() and not line.strip().startswith("#")]
+
+
+def _add_directive(container: Container, found: dict[str, str], words: list[str]) -> None:
+    key, *rest = words
+    if key.lower() == "sentinel" and rest:
+        key, *rest = rest
+        if key.lower() == "monitor" and "master-name" not in found:
+            found["master-name"] = rest[0]
+            key, rest = "quorum", rest[3:]
+        elif len(rest) > 1:
+            master, *rest = rest
+            if master != found.get("master-name"):
+                raise ConfigError("it monitors several masters, expected one")
+    key = key.lower().replace("slaveof", "replicaof")
+    if key in found and key in _REPEATABLE:
+        container.warnings.append(f"only the last {key} applies")
+    found[key] = "".join(rest) if key == "requirepass" else split_args.joined(rest)
 
 
 def _redis(container: Container) -> Server | str:
@@ -123,54 +226,65 @@ def _redis(container: Container) -> Server | str:
         return "it has its own command"
     words = _arguments(container, r"(redis|valkey)-(server|sentinel)")
     is_sentinel = bool(re.search(r"-sentinel(\s|:|$)", " ".join([container.image, *container.words])))
+    is_official = bool(re.fullmatch(_OFFICIAL_REDIS, container.image))
     found: dict[str, str] = {}
     if "bitnami" in container.image:
-        values = {name.replace("VALKEY_", "REDIS_"): value for name, value in container.environment.items() if value}
-        found["requirepass"] = values.pop(f"REDIS{'_SENTINEL' * is_sentinel}_PASSWORD", "")
-        words = [*words, *shlex.split(values.get("REDIS_EXTRA_FLAGS", ""))]
-        words[:0] = [path for path in container.mounts if "/mounted-etc" in path]
-        found |= {key: values[name] for each, key in _BITNAMI.items() for name in values if re.fullmatch(each, name)}
-        others = _without("|".join([*_BITNAMI, "(?!REDIS_).*"]), values)
-        container.warnings += [f"{name} has no effect here" for name in others]
+        found, words = _bitnami_redis(container, words, is_sentinel)
     elif "valkey" in container.image:
         words = [*words, *container.environment.get("VALKEY_EXTRA_FLAGS", "").split()]
-    # As in Redis, an option may have its value in the same word.
-    files, *lines = "".join(f"\n{w[2:]}" if w[:2] == "--" else f" {split_args.quoted(w)}" for w in words).split("\n")
-    lines[:0] = [line for path in split_args.words(files) for line in read_text(container.host_path(path)).splitlines()]
-    for key, *rest in (split_args.words(line) for line in lines if line.strip()[:1] not in ("", "#")):
-        if key.lower() == "sentinel" and rest:
-            key, *rest = rest
-            if key.lower() == "monitor" and "master-name" not in found:
-                found["master-name"], key, rest = rest[0], "quorum", rest[3:]
-            elif len(rest) > 1 and rest.pop(0) != found.get("master-name"):
-                raise ConfigError("it monitors several masters, expected one")
-        key = key.lower().replace("slaveof", "replicaof")
-        container.warnings += [f"only the last {key} applies"] * (key in found and key in _REPEATABLE)
-        found[key] = "".join(rest) if key == "requirepass" else split_args.joined(rest)
+        unread.check_variables(container, "VALKEY_EXTRA_FLAGS", image_reads_others=not is_official)
+    else:
+        unread.check_variables(container, "", image_reads_others=not is_official)
+    for line in _redis_lines(container, words):
+        _add_directive(container, found, line)
     if found.get("cluster-enabled") == "yes":
         return "Redis Cluster"
+    # The official images read only the files that the command names.
+    unread.check_mounts(container, "" if is_official else r".*\.(conf|acl)|/opt/bitnami.*|.*/etc(/redis)?")
     service, port = ("sentinel", 26379) if is_sentinel else ("redis", 6379)
-    settings = _without(_REDIS_LAYOUT, found)
+    settings = {key: value for key, value in unread.without(_REDIS_LAYOUT, found).items() if value}
     cluster = None if is_sentinel or "replicaof" in found else container.name
-    return Server(container, service, int(found.get("port", port)), {k: v for k, v in settings.items() if v}, cluster)
+    return Server(container, service, int(found.get("port", port)), settings, cluster)
+
+
+def _consul_flags(container: Container) -> list[str]:
+    """Return the agent's flags, with this machine's paths for its configuration files."""
+    paths = [path for path in container.mounts if re.fullmatch(rf"{_CONSUL_CONFIG}/[^/]+\.(json|hcl)", path)]
+    if _CONSUL_CONFIG in container.mounts or container.has_file(_CONSUL_CONFIG):
+        paths.append(_CONSUL_CONFIG)
+    paths.sort()
+    flags = []
+    words = iter(_arguments(container, "consul|agent"))
+    for word in words:
+        name, _, value = word.partition("=")
+        if re.fullmatch(r"--?config-(file|dir)", name):
+            path = os.path.normpath(value or next(words, ""))
+            if path != _CONSUL_CONFIG:
+                paths.append(path)
+        elif word:
+            flags.append(word)
+    return [f"-config-file={container.host_path(path)}" for path in paths] + flags
 
 
 def _consul(container: Container) -> Server | str:
     if container.words and not re.search(r"\bagent\b", " ".join(container.words)):
         return "it has its own command"
-    text, option = "\0".join(_arguments(container, "consul|agent")), r"--?config-(?:file|dir)[=\0]([^\0]*)"
-    paths = [path for path in container.mounts if re.fullmatch(r"/consul/config(/[^/]+\.(json|hcl))?", path)]
-    paths += [path for path in re.findall(option, text) if not path.startswith("/consul/config")]
-    flags = [f"-config-file={container.host_path(path)}" for path in paths] + re.sub(option, "", text).split("\0")
-    found = sources.from_arguments([flag for flag in flags if flag])
+    found = sources.from_arguments(_consul_flags(container))
     found.add_text(container.environment.get("CONSUL_LOCAL_CONFIG", ""), "CONSUL_LOCAL_CONFIG", True)
-    values = {key: each.value for key, each in found.values.items()}
-    texts = {key: str(value).lower() if isinstance(value, bool) else str(value) for key, value in values.items()}
-    settings = _without(r"ports\..*|ui(_config.*)?|log_level|(advertise|retry|start|rejoin)_.*|encrypt", texts)
-    others = _without(r"(?!CONSUL_).*|.*_(INTERFACE|LOCAL_CONFIG)", container.environment)
-    others |= {key: settings.pop(key) for key in list(settings) if isinstance(values[key], list | dict)}
-    container.warnings += [f"{key} has no effect here" for key in others]
-    return Server(container, "consul", values.get("ports.http", 8500), settings)
+    container.warnings += found.warnings
+    unread.check_variables(container, r"CONSUL_(\w+_INTERFACE|LOCAL_CONFIG)")
+    unread.check_mounts(container, r".*/conf(/.*)?")
+    texts = {}
+    for key, each in found.values.items():
+        if found.get("acl.enabled") or not key.startswith("acl."):
+            texts[key] = str(each.value).lower() if isinstance(each.value, bool) else str(each.value)
+    settings = {}
+    for key, text in unread.without(_CONSUL_LAYOUT, texts).items():
+        if key.startswith("ports.") or isinstance(found.values[key].value, list | dict):
+            container.warnings.append(f"{key} has no effect here")
+        else:
+            settings[key] = text
+    return Server(container, "consul", found.get("ports.http", default=8500), settings)
 
 
 READERS: dict[tuple[str, str], Callable[[Container], Server | str]] = {
