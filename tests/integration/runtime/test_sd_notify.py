@@ -35,8 +35,12 @@ def test_member_sends_ready_watchdog_and_stopping(manager: tuple[socket.socket, 
     )
     try:
         messages: list[str] = []
-        while messages.count("WATCHDOG=1") < 5 or "READY=1\nSTATUS=standalone" not in messages:
+        while "READY=1\nSTATUS=standalone" not in messages:
             messages.append(listener.recv(1000).decode())
+        # A full queue drops reports, so each keep-alive repeats the role.
+        while sum("WATCHDOG=1" in each for each in messages[messages.index("READY=1\nSTATUS=standalone") :]) < 5:
+            messages.append(listener.recv(1000).decode())
+        assert messages[-1] == "WATCHDOG=1\nSTATUS=standalone"
         with socket.create_connection(("127.0.0.1", port)) as client:
             client.sendall(b"srvr")
             assert b"Mode: standalone" in client.recv(1000)

@@ -38,6 +38,7 @@ class ServiceManager:
         if self._socket is not None:
             self._socket.setblocking(False)
         self._timer: Timer | None = None
+        self._keep_alive = "WATCHDOG=1"
         microseconds = environment.pop(WATCHDOG, "")
         if environment.pop(_WATCHDOG_PID, str(os.getpid())) == str(os.getpid()) and microseconds.isdigit():
             # Report twice as often as required, because a report may be late.
@@ -46,6 +47,7 @@ class ServiceManager:
 
     def role(self, role: str) -> None:
         """Report that the process now serves in ``role``, or is not serving if the role is ELECTING."""
+        self._keep_alive = f"WATCHDOG=1\nSTATUS={role}"
         self._notify(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
 
     def election(self, text: str) -> None:
@@ -57,8 +59,11 @@ class ServiceManager:
         self._notify("READY=1")
 
     def _beat(self) -> None:
-        """Send a watchdog keep-alive, which shows that the event loop is running."""
-        self._notify("WATCHDOG=1")
+        """Send a watchdog keep-alive, which shows that the event loop is running.
+
+        It repeats the role, because a report is dropped while the listener's short queue is full.
+        """
+        self._notify(self._keep_alive)
         self._timer = self._env.call_at(self._env.next_period(self._pause or 1), self._beat)
 
     def _notify(self, text: str) -> None:
