@@ -127,7 +127,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     fixed = up_options.ports(arguments, sizes)
     settings = up_options.settings(arguments, service_names)
     options = ClusterOptions(settings, *up_options.hosts(arguments))
-    options = options._replace(temporary=arguments.temporary, faults=arguments.faults)
+    options = options._replace(temporary=arguments.temporary, faults=arguments.faults, of_a_test=of_a_test)
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     if arguments.security:

@@ -58,7 +58,9 @@ class ClusterOptions(NamedTuple):
     temporary: bool = False
     """True if the data directory is deleted at exit."""
     faults: bool = False
-    """True if tests may inject faults."""
+    """True if faults may be injected."""
+    of_a_test: bool = False
+    """True if the cluster ends with the process that started it, as a test's does."""
 
     @property
     def local_host(self) -> str:
