@@ -18,11 +18,12 @@ class Target(NamedTuple):
     credentials: Mapping[str, str]
 
 
-def add_argument(parser: argparse._ActionsContainer) -> None:
+def add_argument(parser: argparse._ActionsContainer, default: str | None = None) -> None:
     """Add ``--data-dir``, whose value is for ``cluster.discovery.find``."""
     parser.add_argument(
         "--data-dir",
         metavar="DIR",
+        default=default,
         help="the data folder of `quorate up` (default: $QUORATE_DATA_DIR, ./data, or your only running cluster)",
     )
 

@@ -123,6 +123,8 @@ def test_help_and_version_are_also_words(line: str, same: str, capsys: pytest.Ca
         ("up kafka", "for example: quorate up --services kafka"),
         ("up --timeout 30s", "expected --timeout SECONDS as a number without a unit"),
         ("up --data-dir", "expected --data-dir DIR"),
+        ("topic --data-dir D list", "--data-dir must follow the action, expected quorate topic ACTION --data-dir"),
+        ("kv --json get key", "--json must follow the action"),
         ("topic create orders 3", "for example: quorate topic create orders --partitions 3"),
         ("fault wait", "expected quorate fault wait ID"),
         ("kafka start", "`quorate up` starts a local cluster"),
@@ -137,3 +139,17 @@ def test_a_usage_error_shows_the_right_form(line: str, form: str) -> None:
 )
 def test_other_errors_get_no_suggestion(line: str) -> None:
     assert "did you mean" not in Commands().error(*line.split(), status=2)
+
+
+@pytest.mark.parametrize("name", commands.COMMANDS)
+def test_options_may_follow_the_action(name: str) -> None:
+    parser = commands.parser_of(name)
+    for nested in parser._actions:
+        if isinstance(nested, argparse._SubParsersAction):
+            for action in nested.choices.values():
+                assert parser._option_string_actions.keys() <= action._option_string_actions.keys(), action.prog
+
+
+@pytest.mark.parametrize("line", ["--data-dir D kill kv/1", "kill --data-dir D kv/1", "kill kv/1 --data-dir D"])
+def test_fault_takes_the_data_folder_anywhere(line: str) -> None:
+    assert commands.parser_of("fault").parse_args(line.split()).data_dir == "D"

@@ -191,6 +191,7 @@ class _Parser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Reject unknown arguments here, because an outer parser does not know an action's options."""
         self._words = args
+        self._check_order(args[0].partition("=")[0] if args else "")
         arguments, unknown = super().parse_known_args(args, namespace)
         if unknown == list(args) == ["help"]:
             self._help()
@@ -206,6 +207,14 @@ class _Parser(argparse.ArgumentParser):
         elif match := re.fullmatch(r"argument (?:\S+/)?(\S+): expected one argument", message):
             message = f"{match[1]} needs a value, expected {self._form(self._option_string_actions[match[1]])}"
         self._fail(message)
+
+    def _check_order(self, first: str) -> None:
+        """Reject an action's option before the action, where argparse would take its value for the action."""
+        for nested in self._get_positional_actions():
+            if isinstance(nested, argparse._SubParsersAction) and first not in self._option_string_actions:
+                known = {option for action in nested.choices.values() for option in action._option_string_actions}
+                if first in known:
+                    self._fail(f"{first} must follow the action, expected {self.prog} {self._form(nested)} {first}")
 
     def _help(self) -> NoReturn:
         self.print_help()

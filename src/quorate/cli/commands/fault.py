@@ -77,6 +77,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove.add_argument("id", metavar="ID", nargs="?", type=int, help="the number that `add` printed (default: all)")
     faults.add_parser("heal", help="end all cuts, delays and rules")
     output.add_argument(faults.add_parser("members", help="list the members"))
+    for action in faults.choices.values():
+        # A default would replace the value that precedes the action.
+        running_cluster.add_argument(action, default=argparse.SUPPRESS)
 
 
 def _add_rule_arguments(add: argparse.ArgumentParser) -> None:
