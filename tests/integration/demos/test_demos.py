@@ -72,9 +72,9 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
     assert (process.returncode, errors) == (128 + number, "")
 
 
-def check_steps(output: str) -> None:
+def check_steps(output: str, bugs: int = 1) -> None:
     assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
-    assert re.fullmatch("✗+✓+", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
+    assert re.fullmatch("✗" * bugs + "✓+", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
 
@@ -174,7 +174,7 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
             connection.execute(statement.encode())
         with connection.transaction():
             own = outbox.add(connection, "order", 1, "created", None)
-        check_steps(passed("outbox", "--postgres", server.conninfo))
+        check_steps(passed("outbox", "--postgres", server.conninfo), bugs=2)
         assert connection.execute("select id from quorate_outbox").fetchall() == [(own,)]
         assert connection.execute("select nspname from pg_namespace where nspname ~ 'demo'").fetchall() == []
 

@@ -25,7 +25,7 @@ def version_error(request: Request, oldest: int, newest: int) -> str:
 def share_group_heartbeat(request: Request) -> None:
     """Refuse a share consumer with the error code of a Kafka whose share groups are disabled.
 
-    The API is advertised for this alone. Without it, librdkafka looks for another coordinator forever.
+    The API is advertised for this alone. Without it, librdkafka keeps looking for another coordinator.
     """
     log.warning("%s", _line(request, _NO_SHARE_GROUPS))
     request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION, "error_message": _NO_SHARE_GROUPS})
