@@ -74,6 +74,7 @@ def test_the_search_finds_nothing_with_the_outbox_and_the_inbox(environment: dic
     sys.stdout.write(done.stdout)
     assert done.returncode == 0, done.stderr
     for request in ("Produce", "OffsetCommit"):
-        assert re.search(rf"kafka {request} topic=outbox.event.order .* passed: ", done.stdout)
+        assert re.search(rf"(?m)kafka {request} topic=outbox.event.order .* passed: \d+$", done.stdout)
+    assert not re.search("(error surfaced|stalled|not classified): ", done.stdout)
     # A relay was killed after Kafka had stored its record, so the inbox had work to do.
     assert "a record is doubled" in done.stdout
