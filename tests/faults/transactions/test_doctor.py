@@ -17,8 +17,10 @@ from tests.support.processes import free_ports
 
 from quorate import transactions
 from quorate.cli.main import main
+from quorate.common.time_units import SECOND
 from quorate.transactions import Postgres
 from quorate.transactions.admin.doctor.report import Checkup
+from quorate.transactions.protocol.timings import QUERY_TIMEOUT
 from quorate.transactions.sync import Coordinator
 
 
@@ -237,3 +239,21 @@ def test_log_in_a_database_has_its_guarantees(bank: Bank) -> None:
         diagnosis = coordinator.doctor()
     assert diagnosis.level == "ok", diagnosis
     assert [[one.holds for one in checkup.guarantees] for checkup in diagnosis.checkups] == [[True, False]] * 2
+
+
+def test_log_is_created_on_a_slow_database(bank: Bank) -> None:
+    """Creating the log takes a dozen requests and as many flushes, so the time limit of one request does not apply."""
+    bank.pg_run("create database slow")
+    conninfo = f"{bank.postgres.conninfo} dbname=slow"
+    try:
+        with psycopg.connect(conninfo) as connection:
+            body = f"begin perform pg_sleep({QUERY_TIMEOUT / SECOND}); end"
+            connection.execute(f"create function stall() returns event_trigger language plpgsql as '{body}'".encode())
+            connection.execute(
+                "create event trigger stall on ddl_command_end when tag in ('CREATE INDEX') execute function stall()"
+            )
+        with closing(Coordinator(Postgres("orders", conninfo, max_open=10), space="doctor")) as coordinator:
+            diagnosis = coordinator.doctor()
+    finally:
+        bank.pg_run("drop database slow with (force)")
+    assert diagnosis.level == "ok", diagnosis

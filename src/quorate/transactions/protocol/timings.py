@@ -54,4 +54,6 @@ ENROLLMENT_IDLE_TIMEOUT: Final = 1 * HOUR  # Far above ENROLLMENT_EXTENSION, so 
 # Requests
 QUERY_TIMEOUT: Final = 5 * SECOND  # Exceeds the 2 s lock timeout on our own tables, and an election.
 """The time limit for one request to the log or to the participants, if no transaction's deadline applies."""
+SETUP_TIMEOUT: Final = 30 * SECOND  # A dozen requests, which create files and wait for their flushes.
+"""The time limit for creating the tables of the decision log."""
 STORE_TIMEOUT_MIN: Final = 50 * MILLISECOND  # One round trip and flush, even if the deadline has passed.
