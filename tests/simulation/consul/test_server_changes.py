@@ -3,6 +3,7 @@
 All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
 """
 
+import json
 import time
 from typing import Any
 
@@ -126,3 +127,19 @@ def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> 
     assert not cluster.run(2, lambda: server.state.served)
     journal.restore_speed()
     assert cluster.run(20, lambda: server.state.served)
+
+
+def test_the_cluster_is_not_healthy_until_the_replacement_of_a_server_votes() -> None:
+    """The old server is removed first. An operator who stops another one before the addition loses the quorum."""
+    cluster = VirtualCluster(1, 3, 0)
+    leader = cluster.leader()
+    replaced = next(one for one in cluster.servers if one is not leader)
+    replaced.wipe()
+    replaced.start()
+    assert cluster.run(10, lambda: len(leader.state.voters) == 2)
+    while (response := leader.call("GET", "operator/autopilot/health")).status != 200:
+        assert cluster.scheduler.now < 60 * SECOND, response.body
+        cluster.run(0.001)
+    assert json.loads(response.body)["FailureTolerance"] == 1
+    leader.crash()
+    replaced.succeed("PUT", "kv/a", 1)

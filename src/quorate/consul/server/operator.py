@@ -111,9 +111,13 @@ class OperatorEndpoints:
     def _servers(self) -> list[tuple[Contact, bool, bool]]:
         """Return each voter and each joining server, with whether it leads and whether it votes."""
         leader, state = self._leader(), self._membership.state
-        # The last status of a server that was just removed has an older list.
-        current = [one for one in self._membership.statuses().values() if one.state.log_index >= state.log_index]
-        servers = {one.id: one for one in (*state.contacts, *[one.contact for one in current if not one.state.removed])}
+        # The last status of a server that was just removed still lists it as a voter.
+        current = [
+            one.contact
+            for one in self._membership.statuses().values()
+            if not one.state.removed and (one.state.log_index >= state.log_index or not one.state.voter(one.contact.id))
+        ]
+        servers = {one.id: one for one in (*state.contacts, *current)}
         leader_id = "" if leader is None else leader.id
         return [(one, id_ == leader_id, state.voter(id_) is not None) for id_, one in servers.items() if state.cluster]
 
