@@ -11,7 +11,7 @@ import subprocess
 import threading
 import time
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from http.client import HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
@@ -24,7 +24,7 @@ from kazoo.client import KazooClient
 from tests.support import consul
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.processes import wait_until
+from tests.support.processes import WaitTimeoutError, wait_until
 
 from quorate.consul.server.multiplexer import Channel
 
@@ -42,29 +42,54 @@ def address(server: Agent) -> str:
     return f"{server.host}:{server.ports['server']}"
 
 
-def succeed(server: Agent, method: str, target: str, body: object = None) -> Reply:
-    """Repeat an idempotent request until it succeeds. There may be no leader for a while."""
+def log_tail(server: Agent) -> str:
+    """Return the end of the log, newest line first, because CI keeps only the first line of a failure."""
+    return "\n".join(reversed(server.output().splitlines()[-30:]))
+
+
+def succeed(
+    server: Agent, method: str, target: str, body: object = None, until: Callable[[Any], object] | None = None
+) -> Reply:
+    """Repeat an idempotent request until it succeeds and ``until`` accepts its JSON. There may be no leader yet."""
     replies: list[Reply] = []
+    outcome = ""
 
     def attempt() -> bool:
-        assert server.alive, server.output()[-3000:]
-        with contextlib.suppress(OSError):
-            replies[:] = [server.request(method, target, body)]
-        return bool(replies) and replies[0].status == 200
+        nonlocal outcome
+        assert server.alive, f"{server.name} has exited: {log_tail(server)}"
+        try:
+            reply = server.request(method, target, body)
+        except OSError as error:
+            outcome = repr(error)
+            return False
+        replies[:], outcome = [reply], f"{reply.status} {reply.body[:2000]!r}"
+        return reply.status == 200 and (until is None or bool(until(reply.json)))
 
-    wait_until(attempt, TIMEOUT_S, f"{server.name}: {method} {target}")
+    try:
+        wait_until(attempt, TIMEOUT_S, f"{server.name}: {method} {target}")
+    except WaitTimeoutError as error:
+        raise WaitTimeoutError(f"{error}: {outcome}; {log_tail(server)}") from None
     return replies[0]
 
 
 def wait_for_servers(servers: Sequence[Agent]) -> None:
-    """Wait until each server is healthy, and lists exactly these voters."""
+    """Wait until each server has a leader, and lists exactly these addresses. A replaced server may still have one."""
     expected = sorted(map(address, servers))
+    for server in servers:
+        succeed(server, "GET", "/v1/status/peers", until=lambda peers: sorted(peers) == expected)
+        succeed(server, "GET", "/v1/status/leader", until=lambda leader: leader in expected)
 
-    def is_ready(server: Agent) -> bool:
-        peers, leader = (succeed(server, "GET", f"/v1/status/{name}").json for name in ("peers", "leader"))
-        return sorted(peers) == expected and leader in expected
 
-    wait_until(lambda: all(map(is_ready, servers)), TIMEOUT_S, f"the servers are {expected}")
+def wait_for(server: Agent, condition: Callable[[], bool], what: str) -> None:
+    """Like ``wait_until``, with the server's log in the failure."""
+    try:
+        wait_until(condition, TIMEOUT_S, f"{server.name}: {what}")
+    except WaitTimeoutError as error:
+        raise WaitTimeoutError(f"{error}: {log_tail(server)}") from None
+
+
+def wait_for_exit(server: Agent) -> None:
+    wait_for(server, lambda: not server.alive, "it exits")
 
 
 def write(server: Agent, name: str) -> str:
@@ -105,7 +130,7 @@ def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     assert succeed(server, "GET", "/v1/kv/large?raw").body == bytes([11]) * 500_000
     assert list(temporary.iterdir()) == []
     server.signal(signal.SIGINT)
-    wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
+    wait_for_exit(server)
     assert " ERROR " not in server.output()
 
 
@@ -122,7 +147,7 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
     second.put("/v1/agent/service/register", {"Name": "early"})
     first.start()
     wait_for_servers(servers)
-    wait_until(lambda: bool(succeed(third, "GET", "/v1/catalog/service/early").json), TIMEOUT_S, "it is synced")
+    succeed(third, "GET", "/v1/catalog/service/early", until=bool)
     written = {"start": write(first, "start")}
 
     for victim, other in ((first, second), (second, third), (third, first)):
@@ -143,8 +168,13 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
     third.kill()
     shutil.rmtree(third.data_dir)
     third.start()
-    wait_for_servers(servers)
-    succeed(first, "GET", "/v1/operator/autopilot/health")
+    # The old server has the same name and address, and the cluster is healthy with two voters after its removal.
+    node_id = succeed(third, "GET", "/v1/agent/self").json["Config"]["NodeID"]
+
+    def has_new_voter(health: Any) -> bool:
+        return any(one["ID"] == node_id and one["Voter"] for one in health["Servers"])
+
+    assert succeed(first, "GET", "/v1/operator/autopilot/health", until=has_new_voter).json["FailureTolerance"] == 1
     first.kill()
     written["replaced"] = write(third, "replaced")
     assert_has(third, written)
@@ -171,14 +201,13 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
         listed = server.request("GET", "/v1/operator/autopilot/health?stale").json["Servers"]
         return any((one["Name"], one["SerfStatus"]) == ("s1", "failed") for one in listed)
 
-    wait_until(lambda: sees_failure(second) and sees_failure(third), TIMEOUT_S, "s1 is shown as failed")
+    wait_for(second, lambda: sees_failure(second) and sees_failure(third), "s1 is shown as failed")
 
-    def is_critical() -> bool:
-        entries = succeed(second, "GET", "/v1/health/service/consul").json
+    def is_critical(entries: Any) -> bool:
         found = [(one["Node"]["Node"], one["Service"]["Port"], one["Checks"][0]["Status"]) for one in entries]
         return ("s1", first.ports["server"], "critical") in found
 
-    wait_until(is_critical, TIMEOUT_S, "s1 is a critical instance of the service consul")
+    succeed(second, "GET", "/v1/health/service/consul", until=is_critical)
     refused = second.request("DELETE", f"/v1/operator/raft/peer?address={address(third)}")
     assert refused.status == 500, "the removal would leave no quorum"
 
@@ -186,9 +215,9 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
         second.request("DELETE", f"/v1/operator/raft/peer?address={address(first)}")
         return address(first) not in second.get("/v1/status/peers")
 
-    wait_until(is_removed, TIMEOUT_S, "s1 is removed")
+    wait_for(second, is_removed, "s1 is removed")
     wait_for_servers([second, third])
-    wait_until(lambda: succeed(second, "GET", "/v1/catalog/node/s1").json is None, TIMEOUT_S, "its node is removed")
+    succeed(second, "GET", "/v1/catalog/node/s1", until=lambda node: node is None)
     assert succeed(second, "GET", f"/v1/session/info/{written['alone']}").json == [], "the node's session has ended"
     written["alone"] = write(second, "alone")
     first.start()
@@ -196,14 +225,14 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
     assert_has(first.wait_for_catalog(), written)
 
     third.put("/v1/agent/leave")
-    wait_until(lambda: not third.alive, TIMEOUT_S, "the server exits")
+    wait_for_exit(third)
 
     def is_gone() -> bool:
         # A server that cannot reach the leader in time exits without being removed.
         first.request("PUT", "/v1/agent/force-leave/s3")
         return address(third) not in first.get("/v1/status/peers")
 
-    wait_until(is_gone, TIMEOUT_S, "s3 is removed")
+    wait_for(first, is_gone, "s3 is removed")
     wait_for_servers([first, second])
     assert_has(first, written)
 
@@ -307,11 +336,8 @@ def test_ten_replacements_need_no_operator(agents: Agents) -> None:
     locks = succeed(client, "GET", "/v1/kv/data/?recurse").json
     assert {one["Key"].removeprefix("data/") for one in locks if one.get("Session") == session} >= acknowledged
     assert {one["Node"] for one in succeed(client, "GET", "/v1/catalog/service/web").json} >= acknowledged
-
-    def listed() -> set[str]:
-        return {one["Node"] for one in succeed(client, "GET", "/v1/catalog/service/consul").json}
-
-    wait_until(lambda: listed() == {one.name for one in running}, TIMEOUT_S, "the dead servers' nodes are removed")
+    names = {one.name for one in running}
+    succeed(client, "GET", "/v1/catalog/service/consul", until=lambda listed: {one["Node"] for one in listed} == names)
     assert not any("Traceback" in agent.output() for agent in agents.all)
 
 
@@ -343,9 +369,9 @@ def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> Non
     server.configure("token", {"acl": {"tokens": {"initial_management": "root"}}})
     server.start()
     server.wait_for_catalog()
-    wait_until(
+    wait_for(
+        server,
         lambda: b"bootstrap acl" in gzip.decompress(succeed(server, "GET", "/v1/snapshot").body),
-        TIMEOUT_S,
         "the server has written the ACL record",
     )
     for path, status in (("/v1/catalog/nodes", 200), ("/metrics", 404), ("/v1/agent/services", 501)):
@@ -361,13 +387,13 @@ def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> Non
         assert status != 200
         return status == 403
 
-    wait_until(is_refused, TIMEOUT_S, "the server refuses the bootstrap")
+    wait_for(server, is_refused, "the server refuses the bootstrap")
 
 
 def test_a_server_that_has_lost_a_part_of_its_files_does_not_start(agents: Agents, tmp_path: Path) -> None:
     server = agents.server("s")
     folder = server.data_dir / "server"
-    wait_until(lambda: json.loads((folder / "state.json").read_bytes())["served"], TIMEOUT_S, "the stored state")
+    wait_for(server, lambda: json.loads((folder / "state.json").read_bytes())["served"], "the stored state")
     server.kill()
     (store,) = folder.glob("*/store")
     for lost in (folder / "state.json", store):
@@ -375,7 +401,7 @@ def test_a_server_that_has_lost_a_part_of_its_files_does_not_start(agents: Agent
         if lost.parent != folder:
             lost.mkdir()
         server.start()
-        wait_until(lambda: not server.alive, TIMEOUT_S, "the exit")
+        wait_for_exit(server)
         assert f"quorate: {lost}: " in server.output()
         shutil.rmtree(lost, ignore_errors=True)
         (tmp_path / "aside").rename(lost)
@@ -419,7 +445,7 @@ def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents,
     first.start()
     first.wait_for_http()
     reload(verify=True)
-    wait_until(lambda: is_served("server"), TIMEOUT_S, "the server port is open")
+    wait_for(first, lambda: is_served("server"), "the server port is open")
     assert not is_served("client")
 
 
@@ -434,16 +460,16 @@ def test_an_ensemble_turns_the_curator_bridge_on(agents: Agents, tmp_path: Path,
         try:
             instance = {"name": "db", "id": "db1", "address": "10.0.0.2", "port": 5432, "serviceType": "DYNAMIC"}
             curator.create("/services/db/db1", json.dumps(instance).encode(), ephemeral=True, makepath=True)
-            wait_until(lambda: succeed(server, "GET", "/v1/catalog/service/db").json, TIMEOUT_S, "db is imported")
-            wait_until(
+            succeed(server, "GET", "/v1/catalog/service/db", until=bool)
+            wait_for(
+                server,
                 lambda: curator.exists("/services/api") and curator.get_children("/services/api"),
-                TIMEOUT_S,
                 "api is published",
             )
         finally:
             curator.stop()
             curator.close()
-        wait_until(lambda: not succeed(server, "GET", "/v1/catalog/service/db").json, TIMEOUT_S, "db is removed")
+        succeed(server, "GET", "/v1/catalog/service/db", until=lambda instances: not instances)
         ensemble.members[0].kill()
         written["b"] = write(server, "b")
         assert_has(server, written)
@@ -493,6 +519,6 @@ def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:
     (server.data_dir / "raft").mkdir(parents=True)
     (server.data_dir / "raft" / "raft.db").touch()
     server.start()
-    wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
+    wait_for_exit(server)
     assert "consul kv export" in server.output()
     assert [path.name for path in server.data_dir.iterdir()] == ["raft"]
