@@ -399,6 +399,7 @@ _STYLE: Final = (
 def _box(x: int, y: int, text: str, color: str, style: str = "") -> str:
     """Return a line of text on a rectangle. ``y`` is the baseline."""
     width = sum(1 + (east_asian_width(character) in "WF") for character in text) * _CHARACTER + 20
+    x = max(x, _MARGIN + 6 + round(width / 2))  # The times are left of the margin.
     return (
         f'<rect x="{x - width / 2:.0f}" y="{y - 16}" width="{width:.0f}" height="23" rx="4"'
         f' fill="{color}"/><text x="{x}" y="{y}" class="{style}">{escape(text)}</text>'
