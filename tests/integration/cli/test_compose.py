@@ -150,7 +150,7 @@ def test_mounted_files_of_redis_and_consul(
     (file.parent / "c.json").write_text('{"datacenter": "eu", "connect": {"enabled": true}}')
     found = translate("""
 services:
-  redis: {image: redis, command: [--maxmemory 9mb, --no-such-option, x], ports: [6379-6380:6379-6380, 22:22, 53:53/udp]}
+  redis: {image: redis, command: [--maxmemory 9mb], ports: [6379-6380:6379-6380, 22:22, 53:53/udp]}
   sentinel:
     {image: redis, command: redis-server /c/s.conf --sentinel, volumes: [".:/c:ro"], network_mode: host, scale: 3}
   consul:
@@ -167,7 +167,7 @@ services:
         "consul": {"datacenter": "eu"},
     }
     lines = capsys.readouterr().err
-    for part in ("redis: no-such-option: ", "other ports: 6380, 22\n", "consul: connect.enabled: no effect"):
+    for part in ("other ports: 6380, 22\n", "c.json:1: connect.enabled: no effect"):
         assert part in lines
 
 
@@ -186,11 +186,8 @@ def test_other_ways_to_set_a_password(translate: Translate, service: dict[str, o
     ("keys", "warning"),
     [
         ("ports: ['6379:6379', '16379:6379', 6379]", "nothing listens on its other ports: 16379"),
-        ("colour: red", "colour has no effect here"),
         ("environment: [REDIS_PASSWORD=x]", "REDIS_PASSWORD has no effect here"),
-        ("volumes: ['./r.conf:/etc/r.conf', 'data:/data']", "/etc/r.conf is not read"),
-        ("build: .", "its Dockerfile is not read"),
-        ("command: --loadmodule a.so --loadmodule b.so", "only the last loadmodule applies"),
+        ("volumes: ['./r.conf:/etc/r.conf', 'data:/data']", "/etc/r.conf has no effect here"),
     ],
 )
 def test_what_is_left_out_is_reported(
@@ -223,7 +220,7 @@ services:
     ("image", "volume", "name", "message"),
     [
         ("consul", "/consul", "config/a.hcl", "acl.enabled is not carried out"),
-        ("bitnami/kafka", "/bitnami/kafka", "config/server.properties", "/bitnami/kafka/config is not read"),
+        ("bitnami/kafka", "/bitnami/kafka", "config/server.properties", "/bitnami/kafka/config is not carried out"),
     ],
 )
 def test_settings_inside_a_mounted_folder_are_found(
@@ -247,17 +244,17 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
     [
         ("{a: {image: apache/kafka, environment: [KAFKA_LISTENERS=SSL://a:1, KAFKA_INTER_BROKER_LISTENER_NAME=SSL,"
          " 'KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,CONTROLLER:PLAINTEXT']}}", "a: the listener SSL uses SSL"),
-        ("{a: {image: zookeeper, volumes: ['./z:/conf/zoo.cfg']}}", "/conf/zoo.cfg is not read"),
+        ("{a: {image: zookeeper, volumes: ['./z:/conf/zoo.cfg']}}", "/conf/zoo.cfg is not carried out"),
         ("{a: {image: bitnami/zookeeper, environment: {ZOO_ENABLE_AUTH: yes}}}", "ZOO_ENABLE_AUTH"),
         ("{a: {image: redis, command: redis-server --aclfile /users}}", "aclfile is not carried out"),
         ("{a: {image: redis, command: redis-server /etc/redis.conf}}", "/etc/redis.conf is not mounted"),
         ("{a: {image: redis, command: sh -c 'cd / && redis-server'}}", "its script is not run"),
         ("{a: {image: bitnami/redis, environment: {REDIS_TLS_ENABLED: yes}}}", "REDIS_TLS_ENABLED is not carried out"),
-        ("{a: {image: redis}, b: {image: redis, command: --slaveof a 1 --requirepass x}}", "b has another password"),
+        ("{a: {image: redis}, b: {image: redis, command: --slaveof a 1 --requirepass x}}", "requirepass .another"),
         ("{a: {image: bitnami/redis-sentinel}}", "need one Redis master with a known image, found 0"),
         ("{a: {image: consul, command: 'agent -hcl acl{enabled=true}'}}", "acl.enabled is not carried out"),
         ("{a: {image: consul, configs: [{source: c, target: /consul/config/c.json}]}}", "c.json is not mounted"),
-        ("{a: {image: zookeeper, secrets: [s, {source: c, target: /conf/zoo.cfg}]}}", "/conf/zoo.cfg is not read"),
+        ("{a: {image: zookeeper, secrets: [s, {source: c, target: /conf/zoo.cfg}]}}", "zoo.cfg is not carried out"),
         ("{a: {image: redis, ports: ['${NO_SUCH_PORT:?see README}:1']}}", "NO_SUCH_PORT is required: see README"),
         ("{a: {image: redis, ports: [{}]}}", "a: its ports, variables, volumes or command are invalid"),
         ("{a: {image: redis, ports: ['63 79:6379']}}", "invalid port '63 79:6379'"),
@@ -266,16 +263,17 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
         ("{a: {image: consul, volumes_from: [b]}}", "volumes_from is not carried out"),
         ("{a: {image: other/redis, environment: [REDIS_PASSWORD=x]}}", "REDIS_PASSWORD is not carried out"),
         ("{a: {image: redis, entrypoint: /s/run.sh, volumes: ['./s:/s']}}", "its script is not run"),
-        ("{a: {image: bitnami/redis, volumes: ['./r:/opt/bitnami/redis/etc/redis.conf']}}", "redis.conf is not read"),
-        ("{a: {image: zookeeper, volumes: ['./j:/conf/java.env']}}", "java.env is not read"),
+        ("{a: {image: bitnami/redis, volumes: ['./r:/opt/bitnami/redis/etc/redis.conf']}}", "redis.conf is not"),
+        ("{a: {image: zookeeper, volumes: ['./j:/conf/java.env']}}", "java.env is not carried out"),
         ("{a: {image: zookeeper, environment: [JVMFLAGS_FILE=/f]}}", "JVMFLAGS_FILE is not carried out"),
-        ("{a: {image: apache/kafka, volumes: ['shared:/mnt/shared/config']}}", "config is not read"),
+        ("{a: {image: apache/kafka, volumes: ['shared:/mnt/shared/config']}}", "config is not carried out"),
         ("{a: {image: consul, command: agent -config-dir /consul/config/more}}", "more is not mounted"),
         ("{a: {image: zookeeper, environment: [ZOO_CONF_DIR=/x]}}", "ZOO_CONF_DIR is not carried out"),
         ("{a: {image: bitnami/redis, environment: [REDIS_OVERRIDES_FILE=/x]}}", "OVERRIDES_FILE is not carried out"),
         ("{a: {image: consul, command: agent -https-port 8501}}", "ports.https is not carried out"),
         ("{a: {image: redis, command: sh -c 'redis-server --requirepass $$0' x}}", "its script is not run"),
         ("{a: {image: redis, ports: ['1:6379:6379']}}", "invalid port '1:6379:6379'"),
+        ("{a: {image: redis, command: '--requirepass ${NO_SUCH_PASSWORD}'}}", "requirepass has 0 values"),
         ("{a: {image: postgres}}", "no service has a known image"),
         ("[", r"compose.yml:1: invalid YAML"),
         ("[]", "expected a compose file"),
@@ -286,10 +284,63 @@ def test_what_cannot_be_carried_out_safely_is_refused(translate: Translate, serv
         translate(f"services: {services}")
 
 
+@pytest.mark.parametrize(
+    ("keys", "name"),
+    [
+        ("image: redis, colour: red", "colour"),
+        ("image: redis, build: .", "build"),
+        ("image: redis, command: --no-such-option x", "no-such-option"),
+        ("image: redis, command: --rename-command KEYS a --rename-command EVAL b", "rename-command"),
+        ("image: redis, command: --user alice on --user default on nopass ~* +@all", "user"),
+        ("image: redis, command: --user default on nopass ~* +@all -@dangerous", "user"),
+        ("image: redis, volumes: ['./bin:/usr/local/bin']", "/usr/local/bin"),
+        ("image: other/redis, environment: [REDIS_SECRET=x]", "REDIS_SECRET"),
+        ("image: bitnami/redis, environment: [REDIS_OPEN_TO_ALL=no]", "REDIS_OPEN_TO_ALL"),
+        ("image: bitnami/consul, environment: [CONSUL_MASTER_TOKEN=x]", "CONSUL_MASTER_TOKEN"),
+        ("image: consul, command: [agent, -hcl, 'watches=[{type=\"nodes\"}]']", "watches"),
+        ("image: zookeeper, environment: [ZOO_KERBEROS_REALM=x]", "ZOO_KERBEROS_REALM"),
+        ("image: zookeeper, environment: [ZOO_CFG_EXTRA=noSuchKey=x]", "noSuchKey"),
+        ("image: zookeeper, ports: [2181], command: /start-with-logins", "command"),
+        ("image: apache/kafka, environment: [KRB5_CONFIG=/k]", "KRB5_CONFIG"),
+        ("image: bitnami/kafka, volumes: ['./i:/opt/bitnami/scripts/libkafka.sh']", "/opt/bitnami/scripts/libkafka.sh"),
+    ],
+)
+def test_what_is_not_known_to_be_harmless_needs_an_option(
+    translate: Translate, capsys: pytest.CaptureFixture[str], keys: str, name: str
+) -> None:
+    text = f"services: {{a: {{{keys}}}}}"
+    with pytest.raises(UsageError, match=f"a: {name}.* is not carried out.* --compose-ignore {name}$"):
+        translate(text)
+    assert not translate(text, f"--compose-ignore=other,{name}").set.keys() - {"kafka"}
+    assert f"warning: a: {name} is ignored" in capsys.readouterr().err
+
+
+def test_no_setting_of_a_further_member_is_lost(translate: Translate) -> None:
+    text = "services: {a: {image: redis, command: --maxclients 9}, b: {image: redis, command: --slaveof a 1 %s}}"
+    found = translate(text % "--rename-command KEYS k --save 9 1 --save 5 2")
+    assert found.set["redis"] == {"maxclients": "9", "rename-command": "KEYS k", "save": "9 1 5 2"}
+    with pytest.raises(UsageError, match=r"b: maxclients \(another member has another value\) is not carried out"):
+        translate(text % "--maxclients 8")
+
+
+def test_name_without_a_value_in_an_env_file(translate: Translate, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (file.parent / "r.env").write_text("REDIS_PASSWORD\nREDIS_NO_SUCH_VARIABLE\n")
+    monkeypatch.setenv("REDIS_PASSWORD", "x")
+    assert translate("services: {a: {image: bitnami/redis, env_file: r.env}}").set == {"redis": {"requirepass": "x"}}
+
+
+def test_consul_keeps_its_blocked_endpoints(translate: Translate) -> None:
+    found = translate(
+        """services: {a: {image: consul, command: [agent, -hcl, 'http_config{block_endpoints=["/a"]}']}}"""
+    )
+    assert found.set == {"consul": {"http_config.block_endpoints": '["/a"]'}}
+
+
 @pytest.mark.parametrize(("name", "services"), [("kafka-cluster", "kafka=3"), ("zookeeper-ensemble", "zookeeper=3")])
 def test_our_own_files(translate: Translate, name: str, services: str) -> None:
     content = yaml.safe_load((ROOT / f"deploy/compose/{name}.yml").read_text())
     for service in content["services"].values():
+        del service["build"]
         service["image"] = f"quorate-{name.partition('-')[0]}"
     found = translate(yaml.safe_dump(content))
     assert (found.services, len(found.port)) == (services, 3)

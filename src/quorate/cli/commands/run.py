@@ -58,6 +58,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="take the services, ports, settings and topics from this compose file; the other options override it",
     )
     parser.add_argument(
+        "--compose-ignore", metavar="NAME,…", default="", help="run without these parts of the compose file"
+    )
+    parser.add_argument(
         "--topic",
         metavar="NAME[:PARTITIONS[:REPLICAS]]",
         type=_topics,

@@ -2,16 +2,19 @@
 
 import argparse
 import re
+import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from quorate.cli import up_options, up_settings
-from quorate.cli.compose import file, images, unread
+from quorate.cli.compose import file, images
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout
 from quorate.errors import ConfigError, UsageError
 from quorate.kafka.config.server import InitialTopic
 
+_KAFKA_DEFAULTS = {"default.replication.factor": "1", "min.insync.replicas": "1"}  # `quorate up` raises them.
+_PER_MEMBER = ("broker.rack", "replica-priority", "slave-priority")
 _Groups = dict[str, list[images.Server]]
 
 
@@ -26,10 +29,12 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     groups = _groups(_servers(path, set(chosen or SERVICES) - set(proxied), skipped), skipped)
     _check_master(groups, skipped, path)
     counts = {name: chosen.get(name) or arguments.nodes or len(group) for name, group in groups.items()}
+    settings = [f"{name}.{key}={text}" for name, group in groups.items() for key, text in _settings(group).items()]
+    arguments.set = settings + arguments.set
+    _check_unread([each.container for group in groups.values() for each in group], arguments.compose_ignore, path)
     for name, group in groups.items():
         members = group[: counts[name]]
         arguments.services = f"{arguments.services},{name}={counts[name]}".lstrip(",")
-        arguments.set = [f"{name}.{key}={value}" for key, value in _settings(group).items()] + arguments.set
         if arguments.bind == HOST and not proxied and any(each.host == "localhost" for each in members):
             arguments.advertise = arguments.advertise or "localhost"
         report(f"starting {name} for {', '.join(_add_ports(arguments, name, members))}")
@@ -51,9 +56,7 @@ def _groups(servers: Iterator[images.Server], skipped: dict[str, str]) -> _Group
         if server.cluster and any(other.cluster not in (None, server.cluster) for other in group):
             skipped[server.container.name] = f"a second {server.service} cluster"
             continue
-        group.append(server)
-        for _ in range(1, server.container.count):
-            group.append(server._replace(port=0))
+        group += [server, *[server._replace(port=0)] * (server.container.count - 1)]
     for group in groups.values():
         group.sort(key=lambda each: not each.cluster)
     return groups
@@ -66,6 +69,17 @@ def _check_master(groups: _Groups, skipped: Mapping[str, str], path: Path) -> No
     if masters != 1 and any(each.cluster is None for each in servers):
         message = f"replicas and sentinels need one Redis master with a known image, found {masters}"
         raise ConfigError(message, str(path))
+
+
+def _check_unread(containers: list[file.Container], ignored: str, path: Path) -> None:
+    """Refuse all that is neither carried out, nor known to be harmless, nor named in ``ignored``."""
+    unread = [(each, name) for each in containers for name in each.unread]
+    if refused := [(each, name) for each, name in unread if name not in ignored.split(",")]:
+        lines = dict.fromkeys(f"{each.name}: {each.unread[name]} is not carried out" for each, name in refused)
+        option = f"--compose-ignore {shlex.quote(','.join(dict.fromkeys(name for _, name in unread)))}"
+        raise ConfigError(f"{'; '.join(lines)}. Ignoring that may be unsafe; to do so, pass {option}", str(path))
+    for each, name in unread:
+        each.warnings.append(f"{name} is ignored")
 
 
 def _add_ports(arguments: argparse.Namespace, service: str, members: list[images.Server]) -> list[str]:
@@ -98,8 +112,7 @@ def _report_warnings(group: list[images.Server], report: Callable[[str], None]) 
         if not server.port:  # a further replica of a container that has been reported
             continue
         container = server.container
-        closed = [str(port) for port in container.ports if port != container.published(server.port)]
-        if closed:
+        if closed := [str(port) for port in container.ports if port != container.published(server.port)]:
             container.warnings.append(f"nothing listens on its other ports: {', '.join(closed)}")
         for line in dict.fromkeys(container.warnings):
             report(f"warning: {container.name}: {line.removeprefix('the environment: ')}")
@@ -146,39 +159,32 @@ def _server(
             return server
         if server.service not in services:
             return "the options leave it out"
-        unread.check_keys(container)
         return server
     return image or "it names no image"
 
 
-def _compare_members(group: list[images.Server]) -> None:
-    """Report where a member differs from the first, whose settings all members get."""
-    first = group[0]
-    for number, other in enumerate(group, 1):
-        for key, noun in (("requirepass", "password"), ("authorizer.class.name", "authorizer")):
-            if other.settings.get(key) != first.settings.get(key):
-                raise ConfigError(f"{other.container.name} has another {noun} than {first.container.name}")
-        own_id = other.settings.get("broker.id") or other.settings.get("node.id")
-        if own_id and own_id != str(number):
-            other.container.warnings.append(f"its id is {number}, not {own_id}")
-        for key, _ in sorted(other.settings.items() ^ first.settings.items()):
-            if not re.fullmatch(SERVICES[first.service].managed, key):
-                other.container.warnings.append(f"{key} has the same value as for {first.container.name}")
-
-
 def _settings(group: list[images.Server]) -> dict[str, str]:
-    """Return the first member's settings that ``--set`` accepts. The others cause warnings."""
-    _compare_members(group)
-    first, service = group[0], SERVICES[group[0].service]
+    """Return the settings of all members that ``--set`` accepts. Every member gets them."""
+    service = SERVICES[group[0].service]
     ports = {name: [{key: 1024 + offset for key, offset in each.ports.items()}] for name, each in SERVICES.items()}
     accepted: dict[str, str] = {}
-    for key, value in first.settings.items():
-        try:
-            if not re.fullmatch(service.managed, key):
-                options = ClusterOptions({service.name: {**accepted, key: value}})
+    for number, (container, _, _, own, *_) in enumerate(group, 1):
+        if (own_id := own.get("broker.id") or own.get("node.id")) and own_id != str(number):
+            container.warnings.append(f"its id is {number}, not {own_id}")
+        for key, value in own.items():
+            if re.fullmatch(service.managed, key) or key in accepted or key in container.unread:
+                continue
+            options = ClusterOptions({service.name: {**accepted, key: value}})
+            try:
                 if service.name != "kafka":  # Its parser has seen them all, and some are only valid together.
                     up_settings.check(service, MemberLayout(1, "", ports[service.name], ports, options=options))
                 accepted[key] = value
-        except UsageError as error:
-            first.container.warnings.append(str(error).removeprefix(f"--set for {service.name}: "))
-    return accepted
+            except UsageError as error:
+                container.unread[key] = f"{key} ({str(error).partition(': ')[2].removeprefix(f'{key}: ')})"
+    for container, _, _, own, *_ in group:
+        for key in [key for key, value in accepted.items() if own.get(key) != value]:
+            if key == "requirepass" or (key in own and key not in _PER_MEMBER):
+                container.unread[key] = f"{key} (another member has another value)"
+            else:
+                container.warnings.append(f"{key} has the same value as for another member")
+    return (_KAFKA_DEFAULTS if service.name == "kafka" else {}) | accepted

@@ -13,7 +13,9 @@ from quorate.errors import ConfigError
 from quorate.zookeeper.config.parser import read_file
 
 _REFERENCE = re.compile(r"\$(?:\$|([^\W\d]\w*)|\{(\w+)(?:(:?)([-+?])((?:[^{}]|\{[^{}]*\})*))?\})")
-_ASSIGNMENT = re.compile(r"""(?m)^[ \t]*(?:export +)?([\w.-]+) *[=:] *(?:'([^']*)'|"((?:\\.|[^"\\])*)"|(.*))""")
+_ASSIGNMENT = re.compile(
+    r"""(?m)^[ \t]*(?:export +)?([\w.-]+) *(?:([=:]) *|\r?$)(?:'([^']*)'|"((?:\\.|[^"\\])*)"|(.*))"""
+)
 _ADDRESS = r"|\d+\.\d+\.\d+\.\d+|\[?[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*\]?"
 _PORTS = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-\d+)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?")
 _LAST_PORT = 65535
@@ -65,9 +67,10 @@ def interpolate(value: Any, variables: Mapping[str, str], warnings: list[str]) -
 
 def _env_file(path: Path, variables: Mapping[str, str]) -> dict[str, str]:
     found: dict[str, str] = {}
-    for name, literal, quoted, plain in _ASSIGNMENT.findall(read_text(path)):
+    for name, operator, literal, quoted, plain in _ASSIGNMENT.findall(read_text(path)):
         text = re.sub(r'\\(["\\])', r"\1", quoted.replace(r"\n", "\n")) or plain.partition(" #")[0].strip()
-        found[name] = literal or interpolate(text, {**found, **variables}, [])
+        if operator or name in variables:
+            found[name] = (literal or interpolate(text, found | {**variables}, [])) if operator else variables[name]
     return found
 
 
@@ -135,6 +138,7 @@ class Container:
         ports: The container's port for each fixed port of the host.
         mounts: The host's path for each path in the container, or None for a named volume, a config or a secret.
         used_mounts: The mounts from which ``host_path`` has returned a path.
+        unread: The names of all that is neither carried out nor known to be harmless, each with its description.
     """
 
     def __init__(self, name: str, service: Mapping[str, Any], folder: Path, variables: Mapping[str, str]) -> None:
@@ -151,6 +155,8 @@ class Container:
         self.ports = _ports(service)
         self.mounts = _mounts(service, folder)
         self.used_mounts: set[str] = set()
+        self.used_variables: list[str] = []
+        self.unread: dict[str, str] = {}
 
     def published(self, port: int) -> int:
         """Return the host's port for one of the container's, or 0 if it has no fixed one."""

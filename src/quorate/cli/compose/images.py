@@ -1,5 +1,6 @@
 """The servers that the common images make of a container's variables and command. Errors are ConfigError."""
 
+import json
 import os
 import re
 import shlex
@@ -9,34 +10,42 @@ from typing import NamedTuple
 from quorate.cli.compose import unread
 from quorate.cli.compose.file import Container, interpolate, read_text
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, Setting
-from quorate.consul.config import sources
+from quorate.consul.config import builder, keys, sources
 from quorate.errors import ConfigError
-from quorate.kafka.config import parser, security, server, supported, variables, zookeeper_mode
+from quorate.kafka.config import parser, script_variables, security, server, supported, variables, zookeeper_mode
 from quorate.sentinel.protocol import split_args
-from quorate.zookeeper.config import environment
+from quorate.zookeeper.config import environment, sasl, unsupported_keys
 
 _SEVERAL = "several members"
 """The ``cluster`` of every server that names other members."""
 _SCRIPT = "its script is not run, so its settings are unknown"
 _LOCAL = ("localhost", "127.0.0.1")
-_JAVA_CONFIG_MOUNTS = (
-    r"(?!.*(log4j|client|consumer|producer)[^/]*$).*\.(properties|cfg|template)"
-    r"|.*/(conf|config|kraft|java\.env|zookeeper-env\.sh)"
-    r"|/etc/kafka(/docker.*)?|/etc/confluent.*|/mnt/shared|/opt/(bitnami/)?\w+"
-)
 _BITNAMI_KAFKA_CONFIG = "/bitnami/kafka/config"
-_KAFKA_VARIABLES = (
-    r"KAFKA_\w+|CLUSTER_ID|CREATE_TOPICS|(HOSTNAME|PORT|BROKER_ID|RACK)_COMMAND|JMX_?PORT"
-    r"|CONFLUENT_(METRICS|SUPPORT)_\w+|ZOOKEEPER_SASL_ENABLED"
+_JAVA_START = (
+    r"((/bin/)?(ba)?sh -c )?(sleep \d+s? ?(&&|;) ?)?(exec )?(/usr/bin/)?(start-kafka\.sh|zkServer\.sh start-foreground"
+    r"|/etc/(confluent|kafka)/docker/run|/opt/bitnami/scripts/\w+/run\.sh)|"
 )
-"""The variables that Kafka's parser carries out or reports."""
-_DEBEZIUM_VARIABLES = r"ZOOKEEPER_CONNECT|(NODE|BROKER)_ID|(ADVERTISED_)?(HOST_NAME|PORT)"
-_ZOOKEEPER_LAYOUT = r"standaloneEnabled|quorumListenOnAllIPs|peerType|(admin|metricsProvider)\..*"
-_OFFICIAL_REDIS = r"((.*/)?library/|docker\.io/)?redis([:@].*)?|(.*/)?valkey/valkey([:@].*)?"
+_JAVA_MOUNTS = rf".*/((tools-)?log4j2?|logback|client|consumer|producer)\.\w+|({variables.SECRETS_DIR}|/run/secrets).*"
+_ZOOKEEPER_VARIABLES = (
+    r"(KAFKA_)?JMX\w+|ZOO(KEEPER)?_((CLIENT_)?PORT(_NUMBER)?|TICK_TIME|(INIT|SYNC)_LIMIT|((MY|SERVER)_)?ID|HEAP_SIZE"
+    r"|LOG_(DIR|FILE|LEVEL)|(TOOLS_)?LOG4J_\w+|SASL_ENABLED)"
+)
+"""These are harmless if the image does not read them. Files often mix the variables of several images."""
+_ZOOKEEPER_LAYOUT = r"standaloneEnabled|quorumListenOnAllIPs|peerType|admin\.enableServer|metricsProvider\.(?!https).*"
+_OFFICIAL = r"((.*/)?library/|docker\.io/)?(redis|consul)([:@].*)?|(.*/)?(valkey/valkey|hashicorp/consul)([:@].*)?"
+_OFFICIAL_MOUNTS = r"(?!(/usr(/local)?)?(/s?bin(/.*)?)?$).*"
+"""Besides its programs, an official image reads only the files that we read. Redis's reads no variables."""
 _CONSUL_CONFIG = "/consul/config"
-_CONSUL_LAYOUT = r"ports\.(http|serf_.*|server)|ui(_config.*)?|log_level|(advertise|retry|start|rejoin)_.*|encrypt"
-_REDIS_LAYOUT = r"|masterauth|auth-pass|protected-mode|pidfile|unixsocket.*|supervised|.*(announce|resolve|known)-.*"
-_REPEATABLE = ("client-output-buffer-limit", "loadmodule", "rename-command", "save")
+_CONSUL_LAYOUT = r"ports\.(http|serf_.*|server)|ui(_config)?|(log|advertise|retry|start|rejoin)_.*|pid_file|encrypt"
+_CONSUL_VARIABLES = r"CONSUL_(\w+_INTERFACE|LOCAL_CONFIG|HTTP_ADDR|ALLOW_PRIVILEGED_PORTS|DISABLE_PERM_MGMT)"
+_REDIS_LAYOUT = (
+    r"(|masterauth|auth-pass|protected-mode|pidfile|unixsocket.*|supervised|log-.*|\w+-epoch) .*|tls-port 0"
+    r"|\S*(announce|resolve|known)-.*|user default on nopass( (sanitize-payload|~\*|&\*|\+@all))*"
+)
+_REDIS_REFUSED = re.compile(r"user|aclfile|tls-.*|include|loadmodule")
+"""Like the refused settings of the other services, these need files or credentials that ``quorate up`` lacks."""
+_REPEATABLE = ("client-output-buffer-limit", "rename-command", "save", "user")
+_BITNAMI_HARMLESS = r"(REDIS|VALKEY)_(DISABLE_COMMANDS|HOST|PORT|DATABASES?|IO_THREADS\w*|RDB_POLICY\w*)"
 _BITNAMI = {
     "REDIS_(SENTINEL_)?PORT_NUMBER": "port",
     "REDIS_AOF_ENABLED": "appendonly",
@@ -45,7 +54,8 @@ _BITNAMI = {
     "REDIS_SENTINEL_QUORUM": "quorum",
     "REDIS_SENTINEL_DOWN_AFTER_MILLISECONDS": "down-after-milliseconds",
     "REDIS_SENTINEL_FAILOVER_TIMEOUT": "failover-timeout",
-    "REDIS_(REPLICATION_MODE|PASSWORD|MASTER_(PASSWORD|PORT_NUMBER)|EXTRA_FLAGS|.*(ANNOUNCE|RESOLVE).*)": "",
+    "REDIS_(REPLICATION_MODE|PASSWORD|MASTER_(PASSWORD|PORT_NUMBER)|EXTRA_FLAGS)": "",
+    r"REDIS_(\w*(ANNOUNCE|RESOLVE)\w*|(SENTINEL_)?TLS_ENABLED=(no|false))": "",
 }
 
 
@@ -61,23 +71,17 @@ class Server(NamedTuple):
     topics: Sequence[server.InitialTopic] = ()
 
 
-def _check_java_start(container: Container) -> None:
+def _check_java(container: Container, handled: str, harmless: str = "") -> None:
     """Check that only the variables configure a Kafka or ZooKeeper server."""
-    unread.check_mounts(container, _JAVA_CONFIG_MOUNTS)
+    unread.check_others(container, "|".join([handled, *JAVA_OPTIONS]), harmless, _JAVA_MOUNTS)
     if container.has_file(f"{_BITNAMI_KAFKA_CONFIG}/server.properties"):
-        raise ConfigError(f"{_BITNAMI_KAFKA_CONFIG} is not read, and ignoring it would be unsafe")
-    if match := re.search(r"(?i)--override|sasl|ssl|jaas|authoriz|authProvider|kafka-acls", " ".join(container.words)):
-        raise ConfigError(f"{match[0]} in its command is not read, and ignoring it would be unsafe")
-    if container.words:
-        container.warnings.append("its command is not run; only its variables apply")
+        unread.check(container, [_BITNAMI_KAFKA_CONFIG])
+    if not re.fullmatch(_JAVA_START, " ".join(container.words).strip()):
+        unread.check(container, ["command"])
 
 
 def _kafka_environment(container: Container) -> dict[str, str]:
     """Return the variables for Kafka's parser, without those that need the container's files or programs."""
-    handled = [_KAFKA_VARIABLES, *JAVA_OPTIONS]
-    if "ZOOKEEPER_CONNECT" in container.environment:
-        handled.append(_DEBEZIUM_VARIABLES)
-    unread.check_variables(container, "|".join(handled))
     found = {}
     for name, value in container.environment.items():
         if name.startswith("KAFKA_SSL_"):
@@ -107,7 +111,7 @@ def _client_listener(container: Container, config: server.ServerConfig) -> tuple
 
 
 def _kafka_settings(container: Container, found: Mapping[str, Setting]) -> dict[str, str]:
-    own = {"default.replication.factor": "1", "min.insync.replicas": "1"}  # `quorate up` raises Kafka's defaults.
+    own = {}
     for key, setting in found.items():
         is_supported = key in supported.SUPPORTED_SETTINGS or key in security.AUTHORIZER_SETTINGS
         is_layout = re.search(r"listener|inter\.|^controller", key)
@@ -121,7 +125,7 @@ def _kafka_settings(container: Container, found: Mapping[str, Setting]) -> dict[
 def _kafka(container: Container) -> Server | str:
     if container.words and not (container.has_ports and "KAFKA_" in str(container.environment)):
         return "it has its own command; --topic creates topics"
-    _check_java_start(container)
+    _check_java(container, rf"KAFKA_\w+|CLUSTER_ID|{script_variables.NAMES}", "ZOOKEEPER_SASL_ENABLED|NODE_ROLE")
     ignored = IgnoredSettings()
     image = variables.read(_kafka_environment(container), [], ignored)
     found = {each.key: each for each in image.settings}
@@ -135,30 +139,29 @@ def _kafka(container: Container) -> Server | str:
     if not config.listeners:
         return "each broker is also a controller"
     port, host = _client_listener(container, config)
-    cluster: object
-    if old:
-        cluster = (set(old.servers), old.chroot)
-    elif len(config.voters) > 1:
-        cluster = _SEVERAL
-    else:
-        controllers = {address for address, _ in config.voters.values() if address not in _LOCAL}
-        cluster = controllers or container.name
+    controllers = {address for address, _ in config.voters.values() if address not in _LOCAL}
+    quorum = _SEVERAL if len(config.voters) > 1 else controllers or container.name
+    cluster = (set(old.servers), old.chroot) if old else quorum
     return Server(container, "kafka", port, _kafka_settings(container, found), cluster, host, image.initial_topics)
 
 
 def _zookeeper(container: Container) -> Server | str:
     if container.words and not container.has_ports:
         return "it has its own command"
-    _check_java_start(container)
-    unread.check_variables(container, "|".join([r"ZOO(KEEPER)?_(?!CONF_DIR)\w+|ALLOW_ANONYMOUS_LOGIN", *JAVA_OPTIONS]))
-    found = environment.written(container.environment)
-    settings = unread.without(_ZOOKEEPER_LAYOUT, found)
-    config = environment.parse(container.environment, lambda path: b"", lambda path: False)
-    container.warnings += [each for each in config.warnings if each.startswith("the environment: ZOO")]
+    found, read = environment.written(container.environment)
+    _check_java(container, "|".join(["ALLOW_ANONYMOUS_LOGIN", *map(re.escape, read)]), _ZOOKEEPER_VARIABLES)
+    settings = {}
+    for key, value in found.items():
+        if (known := unsupported_keys.find_unsupported(key)) and known.action == unsupported_keys.WARN:
+            container.warnings.append(f"{key} has no effect here: {known.instead}")
+        elif sasl.is_known(key) or key == "secureClientPort":
+            unread.check(container, [key])
+        elif not re.fullmatch(_ZOOKEEPER_LAYOUT, key):
+            settings[key] = value
     if "4lw.commands.whitelist" in settings:
         settings["4lw.commands.whitelist"] += ",srvr,mntr,cons"  # `quorate status` needs these.
     members = [key for key in found if key.startswith("server.")]
-    _, port = config.client_address or ("", 0)
+    _, port = environment.parse(container.environment, lambda path: b"", lambda path: False).client_address or ("", 0)
     return Server(container, "zookeeper", port, settings, _SEVERAL if len(members) > 1 else container.name)
 
 
@@ -169,6 +172,7 @@ def _arguments(container: Container, program: str) -> list[str]:
         script = words[2].replace("\\\n", "").strip()
         if words[3:] or re.search(r"[;&|<>`\n]|\$\(", script):
             raise ConfigError(_SCRIPT)
+        container.used_variables += re.findall(r"\$\{?(\w+)", script)
         words = shlex.split(interpolate(script, container.environment, container.warnings))
     while words and re.fullmatch(rf"(.*/)?(exec|(docker-entrypoint|run)\.sh|{program})", words[0]):
         if container.mount_of(words[0]) or words[0].startswith("."):
@@ -180,13 +184,12 @@ def _arguments(container: Container, program: str) -> list[str]:
 def _bitnami_redis(container: Container, words: list[str], is_sentinel: bool) -> tuple[dict[str, str], list[str]]:
     """Return the settings of Bitnami's variables, and the arguments that its script gives the server."""
     password = "REDIS_SENTINEL_PASSWORD" if is_sentinel else "REDIS_PASSWORD"
-    unread.check_variables(container, "|".join([password, *_BITNAMI]).replace("REDIS_", "(REDIS|VALKEY)_"))
+    container.used_variables += [each.replace("REDIS_", "(REDIS|VALKEY)_") for each in (password, *_BITNAMI)]
     values = {name.replace("VALKEY_", "REDIS_"): value for name, value in container.environment.items() if value}
     found = {"requirepass": values.get(password, "")}
     for pattern, key in _BITNAMI.items():
-        for name, value in values.items():
-            if re.fullmatch(pattern, name):
-                found[key] = value
+        for name in filter(re.compile(pattern).fullmatch, values):
+            found[key] = values[name]
     files = [path for path in container.mounts if "/mounted-etc" in path]
     return found, [*files, *words, *shlex.split(values.get("REDIS_EXTRA_FLAGS", ""))]
 
@@ -198,9 +201,7 @@ def _redis_lines(container: Container, words: list[str]) -> list[list[str]]:
         # As in Redis, an option may have its value in the same word.
         text += f"\n{word[2:]}" if word.startswith("--") else f" {split_args.quoted(word)}"
     files, *options = text.split("\n")
-    lines = []
-    for path in split_args.words(files):
-        lines += read_text(container.host_path(path)).splitlines()
+    lines = [line for path in split_args.words(files) for line in read_text(container.host_path(path)).splitlines()]
     return [split_args.words(line) for line in lines + options if line.strip() and not line.strip().startswith("#")]
 
 
@@ -216,9 +217,11 @@ def _add_directive(container: Container, found: dict[str, str], words: list[str]
             if master != found.get("master-name"):
                 raise ConfigError("it monitors several masters, expected one")
     key = key.lower().replace("slaveof", "replicaof")
-    if key in found and key in _REPEATABLE:
-        container.warnings.append(f"only the last {key} applies")
-    found[key] = "".join(rest) if key == "requirepass" else split_args.joined(rest)
+    if key == "requirepass" and len(rest) != 1:
+        raise ConfigError(f"requirepass has {len(rest)} values, expected one")
+    value = rest[0] if key == "requirepass" else split_args.joined(rest)
+    is_added = key in _REPEATABLE and '""' not in (value, found.get(key, '""'))  # `save ""` clears the list.
+    found[key] = f"{found[key]} {value}" if is_added else value
 
 
 def _redis(container: Container) -> Server | str:
@@ -226,23 +229,21 @@ def _redis(container: Container) -> Server | str:
         return "it has its own command"
     words = _arguments(container, r"(redis|valkey)-(server|sentinel)")
     is_sentinel = bool(re.search(r"-sentinel(\s|:|$)", " ".join([container.image, *container.words])))
-    is_official = bool(re.fullmatch(_OFFICIAL_REDIS, container.image))
     found: dict[str, str] = {}
     if "bitnami" in container.image:
         found, words = _bitnami_redis(container, words, is_sentinel)
     elif "valkey" in container.image:
         words = [*words, *container.environment.get("VALKEY_EXTRA_FLAGS", "").split()]
-        unread.check_variables(container, "VALKEY_EXTRA_FLAGS", image_reads_others=not is_official)
-    else:
-        unread.check_variables(container, "", image_reads_others=not is_official)
+        container.used_variables.append("VALKEY_EXTRA_FLAGS")
     for line in _redis_lines(container, words):
         _add_directive(container, found, line)
     if found.get("cluster-enabled") == "yes":
         return "Redis Cluster"
-    # The official images read only the files that the command names.
-    unread.check_mounts(container, "" if is_official else r".*\.(conf|acl)|/opt/bitnami.*|.*/etc(/redis)?")
+    harmless = (".*", _OFFICIAL_MOUNTS) if re.fullmatch(_OFFICIAL, container.image) else (_BITNAMI_HARMLESS, "")
+    unread.check_others(container, "", *harmless)
     service, port = ("sentinel", 26379) if is_sentinel else ("redis", 6379)
-    settings = {key: value for key, value in unread.without(_REDIS_LAYOUT, found).items() if value}
+    settings = {key: text for key, text in found.items() if text and not re.fullmatch(_REDIS_LAYOUT, f"{key} {text}")}
+    unread.check(container, filter(_REDIS_REFUSED.fullmatch, settings))
     cluster = None if is_sentinel or "replicaof" in found else container.name
     return Server(container, service, int(found.get("port", port)), settings, cluster)
 
@@ -252,8 +253,7 @@ def _consul_flags(container: Container) -> list[str]:
     paths = [path for path in container.mounts if re.fullmatch(rf"{_CONSUL_CONFIG}/[^/]+\.(json|hcl)", path)]
     if _CONSUL_CONFIG in container.mounts or container.has_file(_CONSUL_CONFIG):
         paths.append(_CONSUL_CONFIG)
-    paths.sort()
-    flags = []
+    paths, flags = sorted(paths), []
     words = iter(_arguments(container, "consul|agent"))
     for word in words:
         name, _, value = word.partition("=")
@@ -271,20 +271,24 @@ def _consul(container: Container) -> Server | str:
         return "it has its own command"
     found = sources.from_arguments(_consul_flags(container))
     found.add_text(container.environment.get("CONSUL_LOCAL_CONFIG", ""), "CONSUL_LOCAL_CONFIG", True)
+    harmless = ("(?!CONSUL_).*", _OFFICIAL_MOUNTS) if re.fullmatch(_OFFICIAL, container.image) else ("", "")
+    unread.check_others(container, _CONSUL_VARIABLES, *harmless)
+    port = found.get("ports.http", default=8500)
+    layout = _CONSUL_LAYOUT + ("" if found.get("acl.enabled") else r"|acl\..*")
+    found.values = {key: each for key, each in found.values.items() if not re.fullmatch(layout, key)}
+    builder.apply_policies(found)
     container.warnings += found.warnings
-    unread.check_variables(container, r"CONSUL_(\w+_INTERFACE|LOCAL_CONFIG)")
-    unread.check_mounts(container, r".*/conf(/.*)?")
-    texts = {}
-    for key, each in found.values.items():
-        if found.get("acl.enabled") or not key.startswith("acl."):
-            texts[key] = str(each.value).lower() if isinstance(each.value, bool) else str(each.value)
     settings = {}
-    for key, text in unread.without(_CONSUL_LAYOUT, texts).items():
-        if key.startswith("ports.") or isinstance(found.values[key].value, list | dict):
-            container.warnings.append(f"{key} has no effect here")
+    for key, (_, value, *_) in found.values.items():
+        if keys.KEYS[key].reason or (key.startswith("ports.") and value < 0):
+            continue
+        if key.startswith(("acl", "ports.")) or keys.KEYS[key].kind in (keys.BLOCKS, keys.MAP):
+            unread.check(container, [key], r"ports\.dns|services|checks|node_meta|tagged_addresses")
+        elif isinstance(value, list):
+            settings[key] = json.dumps([each.value for each in value])
         else:
-            settings[key] = text
-    return Server(container, "consul", found.get("ports.http", default=8500), settings)
+            settings[key] = str(value).lower() if isinstance(value, bool) else str(value)
+    return Server(container, "consul", port, settings)
 
 
 READERS: dict[tuple[str, str], Callable[[Container], Server | str]] = {

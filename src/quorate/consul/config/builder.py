@@ -65,7 +65,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         ConfigError: A setting is unknown, invalid or refused. The message names its flag, or its file and line.
     """
     settings = from_arguments(argv)
-    _apply_policies(settings)
+    apply_policies(settings)
     _warn_of_readable_secrets(settings)
     addresses = Addresses(settings, interfaces)
     get = settings.get
@@ -139,7 +139,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
     return config._replace(warnings=tuple(settings.warnings))
 
 
-def _apply_policies(settings: Settings) -> None:
+def apply_policies(settings: Settings) -> None:
     """Warn about each key that has no effect, and raise ConfigError for one that is refused."""
     for name, value in settings.values.items():
         key = KEYS[name]

@@ -36,6 +36,8 @@ _WITHOUT_EFFECT = {
     re.compile(r"JMX_?PORT"): "there is no JMX; metrics are served at quorate.metrics.address",
     re.compile(r"CONFLUENT_(METRICS|SUPPORT)_\w+"): "nothing is reported to Confluent's tools",
 }
+NAMES = "|".join(["CREATE_TOPICS", *_DEBEZIUM, *_COMMANDS, *(each.pattern for each in _WITHOUT_EFFECT)])
+"""A pattern for the variables of this module that do not start with ``KAFKA_``."""
 _TOPIC = re.compile(
     r"(?P<name>[\w.-]+):0*(?P<partitions>[1-9][0-9]{0,8}):0*(?P<replicas>[1-9][0-9]{0,3})"
     r"(?::(?P<policy>compact|delete|compact,delete|delete,compact)?)?"

@@ -266,11 +266,11 @@ def parse(
     return config
 
 
-def written(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the keys of zoo.cfg that the variables set, without the image's defaults. Raises ConfigError."""
+def written(environ: Mapping[str, str]) -> tuple[dict[str, str], set[str]]:
+    """Return the keys of zoo.cfg that the variables set, without the image's defaults, and the variables read."""
     variables = _Variables(environ)
-    found = _last(_generated(_image(variables.values), variables, ()))
-    return {setting.key: setting.value for setting in found if setting.source != _SOURCE}
+    found = _last(_generated(image := _image(variables.values), variables, ()))
+    return {each.key: each.value for each in found if each.source != _SOURCE}, {image.my_id, *variables.known}
 
 
 def _mounted_file(
