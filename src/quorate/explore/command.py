@@ -23,8 +23,7 @@ class Command:
     """Starts a cluster, and provides its data directory and the command's environment."""
     stopped: Callable[[], bool]
     assertion_pattern: re.Pattern[str] | None = None
-    assertion_status: int | None = None
-    """The user's signs of a failed assertion. With either, no other sign counts."""
+    """The user's sign of a failed assertion. With it, no other sign counts."""
 
     @property
     def name(self) -> str:
@@ -45,21 +44,12 @@ class Command:
                 if status != 0:
                     output = process.output()
                     evidence = failures.read(folder, process.pid, output, clients={one.pid for one in requests})
-                    outcome, failure = self._verdict(status, output, evidence, limit)
+                    outcome, failure = failures.verdict(status, output, evidence, limit)
+                    if (pattern := self.assertion_pattern) and (match := pattern.search(output)):
+                        failure = failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
+                        outcome = Ending.ASSERTION_FAILED
+                    elif pattern:
+                        outcome = Ending.STALLED if status is None else Ending.ERROR
                     return Run(outcome, failure, requests, fired, duration, None, process.pid)
             parts.control.request("remove_rules", id=None)
             return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)
-
-    def _verdict(
-        self, status: int | None, output: str, evidence: tuple[Ending, str] | None, limit: float
-    ) -> tuple[Ending, str]:
-        has_signs = self.assertion_pattern or self.assertion_status is not None
-        if self.assertion_pattern and (match := self.assertion_pattern.search(output)):
-            return Ending.ASSERTION_FAILED, failures.head(output[output.rfind("\n", 0, match.start()) + 1 :])
-        if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
-            return (None if has_signs else evidence) or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
-        text = f"Signal {-status} ended it." if status < 0 else failures.tail(output) or f"It exited with {status}."
-        outcome, failure = evidence or (Ending.UNCLASSIFIED, text)
-        if has_signs:
-            return Ending.ASSERTION_FAILED if status == self.assertion_status else Ending.ERROR, failure
-        return outcome, failure

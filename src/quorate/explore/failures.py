@@ -4,33 +4,33 @@ The output also has the tracebacks of workers, so it does not say why the comman
 test framework's report, or from the command's script. Whatever else happens is not classified.
 """
 
+import json
 import os
 import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from textwrap import dedent
-from typing import Final
+from typing import Any, Final
 
-from quorate.explore import pytest_verdict
 from quorate.explore.startup import sitecustomize
 from quorate.explore.subject import Ending
 
 _LINES: Final = 8
-_COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
 _NODE_HOOK: Final = r"""if (process.env.QUORATE_EXPLORE_SCRIPT) return;
 if (/\/(npm|npx|pnpm|yarn)(-cli)?(\.c?js)?$/.test(process.argv[1])) return;
-const report = (text) => require("fs").writeFileSync(`${__dirname}/${process.pid}.uncaught`, text);
+const path = `${__dirname}/${process.pid}.${process.ppid}.uncaught`;
+const report = (text) => { try { require("fs").writeFileSync(path, text); } catch {} };
 process.env.QUORATE_EXPLORE_SCRIPT = process.pid;
 report("");
 process.on("uncaughtExceptionMonitor", (error) => {
   if (process.listenerCount("uncaughtException")) return;
-  const isCheck = !/^(fail|ifError|doesNot(Throw|Reject))$/.test(error?.operator);
-  const ending = error?.name !== "AssertionError" ? "ERROR" : isCheck ? "ASSERTION_FAILED" : "UNCLASSIFIED";
-  report(`${ending}\n${String(error)}`);
+  const text = require("util").inspect(error), doubt = /AssertionError|matcherResult/.test(text);
+  const isCheck = error?.name === "AssertionError" && !/^(fail|ifError|doesNot(Throw|Reject))$/.test(error.operator);
+  report(`${isCheck ? "ASSERTION_FAILED" : doubt ? "UNCLASSIFIED" : "ERROR"}\n${error?.stack ? error : text}`);
 });
 """
 """The twin of ``sitecustomize``. A package manager is a launcher, and no script."""
-_JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n(?:(?:(?![ \t]+at ).*\n){1,40}(?=\tat ))?)(?:(?:\s.*|Caused by: .*)\n)*"
+_JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n(?:(?:(?![ \t]+at ).*\n){1,40}(?=\tat ))?)(?:\n*(?:[ \t]|Caused by: ).*\n)*"
 """An exception with its stack. The group has its message, which AssertJ and Hamcrest spread over several lines."""
 _REPORTS: Final = (
     # pytest, without Quorate's plugin: the last "E" lines of a test, before its captured output
@@ -44,26 +44,54 @@ _REPORTS: Final = (
     r"^  ● (?!Console).*\n\n((?:(?! +at |[ >]+\d+ \||  ● ).*\n)+)",
     # JUnit, under Maven, Gradle, its console launcher and JUnitCore
     rf"(?:<<< (?:FAILURE|ERROR)!\n| FAILED\n +|^ +=> |^\d+\) \S+\(\S+\)\n){_JAVA}",
+    # cargo test: the panic of the test's own thread, or the error that it has returned
+    r"^---- (\S+) stdout ----\n(?:(?!---- ).*\n)*?(?:thread '\1'.* panicked at .*\n|(?=Error: .*\n\n+(?:-|fail)))"
+    r"((?:(?!note: |stack backtrace:).+\n)+)",
 )
-"""Each matches the first failed test in the report of one framework. The group is its exception."""
+"""Each matches the first failed test in the report of one framework. The last group is its exception."""
 _ASSERTION: Final = re.compile(
     r"\A(?:[\w.]+\.)?(?:Assertion(?:Failed)?Error|ComparisonFailure|MultipleFailuresError)\b"
-    r"|\A(?:assert[ .(]|expect\()|^code: 'ERR_ASSERTION'",
+    r"|\A(?:assert[ .(]|assertion (?:failed|`)|expect\(|Failed: (?!Timeout))|^code: 'ERR_ASSERTION'",
     re.MULTILINE,
 )
 _DOUBT: Final = re.compile(
     # The assertion came with another exception, or says only that a call has failed.
     r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow|Received promise rejected"
     r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject))'|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
-    # A client library has raised it.
-    rf"|-packages/(?:{'|'.join(sitecustomize.CLIENTS)})/",
+    r"|^assertion failed: .*is_ok\(\)|^ *(?:left|right): Err\("
+    # Gradle's short format has no stack, or a client library has raised it.
+    rf"|^ +\S+ at \S+:\d+$|-packages/(?:{'|'.join(sitecustomize.CLIENTS)})/",
     re.MULTILINE,
 )
-_DIED: Final = re.compile(r"^signal: 'SIG|\A'test failed'|worker process .* was terminated", re.MULTILINE)
-"""The report of a test whose process has ended without a result."""
+_NO_ERROR: Final = re.compile(
+    # The exception came with an assertion, or the test's process has ended without a result.
+    r"^(?:E +|\s*Caused by: |\s*\[cause\]: )?[\w.]*Assertion\w*Error\b|expect\(received"
+    r"|^ *signal: 'SIG|'test failed'$|worker process .* was terminated"
+    # In Rust, the messages of `assert!` and of `expect` look alike, and a joined thread may have asserted.
+    r"|\A---- (\S+) (?s:.*)^thread '\1'.*\n(?!called `Result::unwrap)|value: (?:Any \{|JoinError::Panic)",
+    re.MULTILINE,
+)
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
 _GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
+
+
+def pytest_environment(folder: str) -> dict[str, str]:
+    """Return the variables that make each pytest process of a command report into ``folder``, which must be empty."""
+    # A pytest process that inherits a current test was started by a test, and does not report.
+    return {"QUORATE_EXPLORE_REPORTS": folder, "PYTEST_CURRENT_TEST": ""}
+
+
+def pytest_reports(folder: str) -> list[dict[str, Any]]:
+    """Return the reports of ``pytest_run``. A process that was killed may have left an incomplete line."""
+    texts = [path.read_text("utf-8") for path in sorted(Path(folder).glob("*.jsonl"))]
+    return [json.loads(line) for text in texts for line in text.split("\n")[:-1]]
+
+
+def pytest_failure(folder: str) -> tuple[Ending, str] | None:
+    """Return pytest's first failure. A later assertion proves nothing, because the data may then be incomplete."""
+    first = min((one for one in pytest_reports(folder) if "outcome" in one), key=lambda one: one["time"], default=None)
+    return (Ending[first["outcome"]], first["failure"]) if first else None
 
 
 def environment(base: Mapping[str, str], folder: str) -> dict[str, str]:
@@ -72,7 +100,7 @@ def environment(base: Mapping[str, str], folder: str) -> dict[str, str]:
     paths = [os.path.dirname(sitecustomize.__file__), base.get("PYTHONPATH")]
     return {
         **base,
-        **pytest_verdict.environment(str(hook.parent)),
+        **pytest_environment(str(hook.parent)),
         "QUORATE_EXPLORE_SCRIPT": "keeper",
         "PYTHONPATH": os.pathsep.join(filter(None, paths)),
         "NODE_OPTIONS": f'{base.get("NODE_OPTIONS", "")} --require "{hook}"'.lstrip(),
@@ -84,24 +112,27 @@ def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tup
 
     ``clients`` are the processes that have sent requests.
     """
-    if verdict := pytest_verdict.read(folder):
-        return verdict
-    output = _COLOR.sub("", output) + "\n"
+    if reported := pytest_failure(folder):
+        return reported
+    output += "\n"
     if re.search(r"^ *--- FAIL: ", output, re.MULTILINE):
         return _go(output)
     alone = set(clients) == {pid}  # Otherwise a Java stack trace may be a worker's.
     for report in (*_REPORTS, rf'^Exception in thread "main" {_JAVA}') if alone else _REPORTS:
         if match := re.search(report, output, re.MULTILINE):
-            text = dedent(re.sub(r"(?m)^E ", "", match[1])).strip()
-            if _ASSERTION.search(text):
+            text = dedent(re.sub(r"(?m)^E ", "", match.groups()[-1])).strip()
+            if _ASSERTION.search(text) or match[0].startswith("FAIL: "):
                 outcome = Ending.UNCLASSIFIED if _DOUBT.search(match[0]) else Ending.ASSERTION_FAILED
-            else:
-                outcome = Ending.UNCLASSIFIED if _DIED.search(text) else Ending.ERROR
+            else:  # unittest lists all errors before the failed assertions, whichever came first.
+                doubt = _NO_ERROR.search(match[0]) or f"{'=' * 70}\nFAIL: " in output
+                outcome = Ending.UNCLASSIFIED if doubt else Ending.ERROR
             return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
     # A command that sends no request and starts a single script is that script's launcher.
-    own = [*Path(folder).glob(f"{pid}.uncaught")]
+    own = [*Path(folder).glob(f"{pid}.*.uncaught")]
     scripts = own if own or pid in clients else [*Path(folder).glob("*.uncaught")]
     if len(scripts) == 1 and (text := scripts[0].read_text("utf-8")):
+        if not own and int(scripts[0].name.split(".")[1]) in clients:
+            return None  # Its parent is the test.
         ending, _, text = text.partition("\n")
         return Ending[ending], head(text)
     return None
@@ -125,6 +156,14 @@ def _go(output: str) -> tuple[Ending, str] | None:
     )
 
 
+def verdict(status: int | None, output: str, evidence: tuple[Ending, str] | None, limit: float) -> tuple[Ending, str]:
+    """Return the verdict on a run that has not passed. ``status`` is None if it still runs after ``limit`` seconds."""
+    if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
+        return evidence or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
+    ending = f"Signal {-status} ended it." if status < 0 else f"It exited with {status}."
+    return evidence or (Ending.UNCLASSIFIED, f"{tail(output)}\n{ending}".lstrip())
+
+
 def head(text: str) -> str:
     """Return the first lines that are not empty."""
     return "\n".join([line for line in text.splitlines() if line.strip()][:_LINES])
@@ -132,4 +171,4 @@ def head(text: str) -> str:
 
 def tail(output: str) -> str:
     """Return the last lines that are not empty."""
-    return "\n".join([line for line in _COLOR.sub("", output).splitlines() if line.strip()][-_LINES:])
+    return "\n".join([line for line in output.splitlines() if line.strip()][-_LINES:])

@@ -143,8 +143,9 @@ def _with_session(run: Run) -> Iterator[LoggedRequest]:
 def _actions(target: Target, late: float) -> Iterator[tuple[Kind, RuleFields]]:
     protocol = import_module(f"quorate.faults.protocols.{target.service}")
     yield Kind.LOST_RESPONSE, {"action": "drop_response"}
-    yield Kind.KILL_BEFORE, {"action": "kill_client"}
-    yield Kind.KILL_AFTER, {"action": "kill_client", "after_commit": True}
+    if target.operation != "InitProducerId":  # The kill before the producer's first write covers this.
+        yield Kind.KILL_BEFORE, {"action": "kill_client"}
+        yield Kind.KILL_AFTER, {"action": "kill_client", "after_commit": True}
     for kind, errors in ((Kind.PERMANENT, protocol.PERMANENT), (Kind.RETRIABLE, protocol.RETRIABLE)):
         if target.operation in errors:
             yield kind, {"action": "error", "error": errors[target.operation]}

@@ -1,6 +1,7 @@
 """A test's process, which leaves no descendant behind."""
 
 import os
+import re
 import select
 import socket
 import subprocess
@@ -14,6 +15,7 @@ from typing import Final
 from quorate.errors import QuorateError
 
 _OUTPUT_MAX: Final = 1 << 20
+_COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
 _POLL: Final = 0.1
 
 
@@ -63,9 +65,9 @@ class KeptProcess:
         return self._number()
 
     def output(self) -> str:
-        """Return the end of the command's standard output and error."""
+        """Return the end of the command's standard output and error, without colors."""
         start = max(0, os.fstat(self._output.fileno()).st_size - _OUTPUT_MAX)
-        return os.pread(self._output.fileno(), _OUTPUT_MAX, start).decode("utf-8", "replace")
+        return _COLOR.sub("", os.pread(self._output.fileno(), _OUTPUT_MAX, start).decode("utf-8", "replace"))
 
     def close(self) -> None:
         """End the command and its descendants, and wait for that."""

@@ -36,7 +36,7 @@ def plugin(folder: str) -> "Reporter":
 
 
 class Reporter:
-    """Writes the failures of a pytest process for ``pytest_verdict``."""
+    """Writes the failures of a pytest process for ``failures``."""
 
     def __init__(self, folder: str) -> None:
         self._path = Path(folder, f"{os.getpid()}.jsonl")
@@ -62,9 +62,8 @@ class Reporter:
         elif report.failed and call.excinfo is None:
             self._write(outcome="ERROR", failure=f"{report.longrepr}\nin {item.nodeid}")
         elif report.failed and call.excinfo is not None:
-            # A fixture that fails has kept the test from running, so there is no outcome that could be wrong.
             error = call.excinfo.value
-            outcome, text = classify(error, () if call.when == "setup" else (AssertionError, pytest.fail.Exception))
+            outcome, text = classify(error, (AssertionError, pytest.fail.Exception))
             lines = text.splitlines()[:_LINES]
             outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else outcome
             if "Incompatible Exception Representation" in lines[0]:
@@ -73,6 +72,8 @@ class Reporter:
                 is_wrong = re.match(r"[\w.]*(Assertion|Mismatch)Error", lines[0])
                 is_chained = re.search("During handling of|The above exception", str(error))
                 outcome = "ERROR" if not is_wrong else "UNCLASSIFIED" if is_chained else "ASSERTION_FAILED"
+            if call.when == "setup" and outcome == "ASSERTION_FAILED":  # A fixture may only check that a call worked.
+                outcome = "UNCLASSIFIED"
             own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
             where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
             self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))

@@ -20,17 +20,15 @@ import pytest
 
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError
-from quorate.explore import failures, pytest_verdict, report, state
+from quorate.explore import failures, report, state
 from quorate.explore.process import KeptProcess
 from quorate.explore.pytest_run import ORDER
-from quorate.explore.search import Options, search
+from quorate.explore.search import NO_VERDICT, Options, search
 from quorate.explore.subject import Ending, RuleFields, Run
 from quorate.runtime.process import syscalls
 from quorate.testing import Cluster
 from quorate.testing.specs import Spec
 
-_NOT_SEARCHED: Final = 3
-"""The exit status if a test could not be searched, as for ``quorate explore``."""
 _PROPERTY: Final = "quorate_explore"
 _OVERRIDES: Final = {"numprocesses": ("-n0", "--dist=no"), "xmlpath": ("--junitxml=",), "no_cov": ("--no-cov",)}
 """The options that keep a run from starting workers or overwriting reports, by the setting that they override."""
@@ -77,22 +75,16 @@ class _Test:
                 "fixture": rule and self.fixture_of[str(rule["service"])],
             }
             Path(folder, ORDER).write_text(json.dumps(order), encoding="utf-8")
-            environment, cwd = os.environ | pytest_verdict.environment(folder), self._item.config.invocation_params.dir
+            environment, cwd = os.environ | failures.pytest_environment(folder), self._item.config.invocation_params.dir
             # A stalled run is judged before it is ended, which may itself make an assertion fail.
             process = stack.enter_context(closing(KeptProcess(self._words(folder), environment, str(cwd))))
             started = time.monotonic()
             status = process.run(limit, self._stopped)
             duration = time.monotonic() - started
-            facts = {name: value for one in pytest_verdict.reports(folder) for name, value in one.items()}
-            if verdict := pytest_verdict.read(folder):
-                outcome, failure = verdict
-            elif status is None:
-                outcome, failure = Ending.STALLED, f"It was still running after {limit:.0f} s."
-            elif status == 0 and "ended" in facts:
-                outcome, failure = Ending.PASSED, ""
-            else:
-                ending = f"Signal {-status} ended pytest." if status < 0 else f"pytest exited with {status}."
-                outcome, failure = Ending.ERROR, f"{ending}\n{failures.tail(process.output())}"
+            facts = {name: value for one in failures.pytest_reports(folder) for name, value in one.items()}
+            outcome, failure, evidence = Ending.PASSED, "", failures.pytest_failure(folder)
+            if evidence or status != 0 or "ended" not in facts:
+                outcome, failure = failures.verdict(status, process.output(), evidence, limit)
             if "skipped" in facts and outcome is not Ending.ASSERTION_FAILED:
                 if not rule:
                     raise _SkippedError(facts["skipped"])
@@ -111,7 +103,7 @@ class _Test:
 class Searcher:
     """The plugin that reports a search in place of each test's run.
 
-    A wrong outcome is a failure of the test's call, and a test that cannot be searched is an error of its setup. So
+    A wrong outcome is a failure of the test's call, and a search without a verdict is an error of its setup. So
     pytest's own options, such as ``-x``, ``--lf``, ``-n`` and ``--junitxml``, apply to the searches.
     """
 
@@ -182,7 +174,7 @@ class Searcher:
                 elif stopped():
                     item.user_properties.append((_PROPERTY, text))
                     skip("the search was interrupted")
-                elif result.error:
+                elif result.status:
                     log("setup", "failed", text)
                 else:
                     item.user_properties.append((_PROPERTY, text))
@@ -206,7 +198,7 @@ class Searcher:
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if session.exitstatus == pytest.ExitCode.TESTS_FAILED and not self._has_findings:
-            session.exitstatus = _NOT_SEARCHED
+            session.exitstatus = NO_VERDICT
 
 
 @contextmanager

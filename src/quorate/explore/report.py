@@ -49,11 +49,13 @@ def summary(result: Result) -> str:
     """Return the result in one sentence."""
     if result.error:
         return result.error.partition("\n")[0]
-    found = _count(len(result.findings), "wrong outcome") if result.findings else "No wrong outcome"
-    reached = _count(sum(trial.run.fired for trial in result.trials), "fault")
-    unknown = sum(trial.ended(Ending.UNCLASSIFIED) for trial in result.trials)
+    unknown = len(result.having(Ending.UNCLASSIFIED))
+    found = "No verdict" if unknown else "No wrong outcome"
+    found = _count(len(result.findings), "wrong outcome") if result.findings else found
+    reached = sum(trial.run.fired for trial in result.trials) - len(result.having(Ending.NOT_RESTARTED))
+    faults = ("" if reached == result.planned else f"{reached} of ") + _count(result.planned, "fault")
     doubt = f" {_count(unknown, 'failure')} could not be classified; see the warning." if unknown else ""
-    return f"{found} under {reached} ({_count(result.runs, 'run')}, {result.duration:.1f} s).{doubt}"
+    return f"{found} under {faults} ({_count(result.runs, 'run')}, {result.duration:.1f} s).{doubt}"
 
 
 def render(result: Result, fixtures: Mapping[str, str] | None = None) -> str:
@@ -74,12 +76,11 @@ def _finding(result: Result, finding: Finding, fixtures: Mapping[str, str] | Non
     position = next((index for index, request in enumerate(run.requests) if request.fault), 0)
     shown = [(index, one) for index, one in enumerate(run.requests) if _matters(one)]
     around = [pair for pair in shown if pair[0] < position][-3:] + [pair for pair in shown if pair[0] >= position][:6]
-    text = rule_text.render(fault.rule, fixtures[fault.target.service] if fixtures else "")
     fields = {
         "Fault": _EFFECTS[fault.kind].format_map(fault.action),
         "Failure": failure,
         "Requests": "\n".join(f"{'>' if index == position else ' '} {request}" for index, request in around),
-        "Replay": text.python if fixtures else text.command,
+        "Replay": rule_text.render(fault.rule, fixtures[fault.target.service] if fixtures else ""),
         "Also by": "\n".join(str(other.fault) for other in finding.others),
         "Fix": "\n".join(
             f"{title}: docs/testing/recipes.md#{title.lower().replace(' ', '-')}" for title in recipes(fault)
@@ -95,9 +96,6 @@ def _matters(request: LoggedRequest) -> bool:
 
 
 def _remarks(result: Result) -> Iterator[str]:
-    def having(outcome: Ending) -> list[Trial]:
-        return [trial for trial in result.trials if trial.ended(outcome)]
-
     def failures(trials: Iterable[Trial]) -> list[str]:
         return _grouped((trial.run.failure.partition("\n")[0][:200], trial) for trial in trials)
 
@@ -112,8 +110,8 @@ def _remarks(result: Result) -> Iterator[str]:
     )
     yield _list(
         "Warning: these failures could not be classified, and may be wrong outcomes. "
-        "See docs/testing/explore.md#verdicts, or give `quorate explore` --assertion-pattern:",
-        _grouped((trial.run.failure, trial) for trial in having(Ending.UNCLASSIFIED)),
+        "Tell `quorate explore` with --assertion-pattern how a failed check looks (docs/testing/explore.md#verdicts):",
+        _grouped((trial.run.failure, trial) for trial in result.having(Ending.UNCLASSIFIED)),
     )
     yield _list(
         "Stalled:",
@@ -121,12 +119,12 @@ def _remarks(result: Result) -> Iterator[str]:
             "\n    ".join(
                 [f"{trial.fault}. {trial.run.failure} Its last requests:", *map(str, trial.run.requests[-3:])]
             )
-            for trial in having(Ending.STALLED)
+            for trial in result.having(Ending.STALLED)
         ],
     )
     yield _list(
         "Not retried (the error surfaced, which is safe):",
-        failures(trial for trial in having(Ending.ERROR) if trial.fault.kind not in (Kind.PERMANENT, *KILLS)),
+        failures(one for one in result.having(Ending.ERROR) if one.fault.kind not in (Kind.PERMANENT, *KILLS)),
     )
 
 
@@ -171,7 +169,7 @@ def _count(number: int, noun: str) -> str:
 
 
 def junit(result: Result) -> str:
-    """Return XML with a case for each fault. A fault without a verdict is skipped."""
+    """Return XML with a case for each fault. A failure that is not classified is an error."""
     root = ElementTree.Element("testsuites")
     suite = ElementTree.SubElement(root, "testsuite", name=result.name, time=f"{result.duration:.3f}")
     for name, seconds, tag, message, text in _cases(result):
@@ -197,4 +195,4 @@ def _cases(result: Result) -> Iterator[tuple[str, float, str, str, str]]:
             yield name, seconds, "", "", ""
         else:
             reason = "not repeated" if trial.ended(Ending.ASSERTION_FAILED) else trial.verdict
-            yield name, seconds, "skipped", reason, trial.run.failure
+            yield name, seconds, "error" if trial.ended(Ending.UNCLASSIFIED) else "skipped", reason, trial.run.failure

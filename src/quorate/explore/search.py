@@ -4,17 +4,21 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from typing import Final, NamedTuple, TypeVar
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError
 from quorate.explore import plan, state
 from quorate.explore.plan import Fault, Kind
 from quorate.explore.subject import Ending, Run, Subject
 
+NO_VERDICT: Final = 3
 _RECORDING_LIMIT: Final = 600.0
 _INTERRUPTED: Final = "The search was interrupted."
 _REPLAYS: Final = 3
 """The attempts to repeat a failure. A fault can need a certain order of the application's threads."""
+_RETRY_MARGIN: Final = 100 * MILLISECOND
 
 Item = TypeVar("Item")
 Value = TypeVar("Value")
@@ -75,9 +79,19 @@ class Result:
     """The failed assertions that no replay has repeated."""
     notes: list[str] = field(default_factory=list)
     """Sentences about what could not be tried."""
+    planned: int = 0
+    """The number of faults that were to be tried."""
     runs: int = 0
     """The number of all runs, including recordings and replays."""
     duration: float = 0.0
+
+    @property
+    def status(self) -> int:
+        """The exit status."""
+        return 1 if self.findings else NO_VERDICT if self.error or self.having(Ending.UNCLASSIFIED) else 0
+
+    def having(self, outcome: Ending) -> list[Trial]:
+        return [trial for trial in self.trials if trial.ended(outcome)]
 
 
 def search(subject: Subject, options: Options, progress: Callable[[str], None]) -> Result:
@@ -95,7 +109,6 @@ class _Search:
         self._jobs = options.jobs
         self._limit = options.limit or _RECORDING_LIMIT
         self._runs: list[Run] = []
-        self._kills_the_test = False
 
     def run(self) -> Result:
         result = self._result
@@ -137,6 +150,8 @@ class _Search:
         result.recordings = [first := self._run()]
         if first.outcome is not Ending.PASSED:
             result.error = f"The test fails without any fault, so it cannot be searched.\n{first.failure}"
+            if not any(request.write for request in first.requests):
+                result.error += "\nIt has sent no write. Check its addresses and its login. --upstream has no TLS."
             return
         if not first.requests:
             result.error = "The test passes, but sends no request to the cluster. Does it use the cluster's addresses?"
@@ -165,15 +180,12 @@ class _Search:
             return
         writes = sum(request.write for request in requests)
         self._progress(f"{len(requests)} requests, {writes} of them writes; trying {len(faults)} faults")
-        left = 0
-        for number, trial in enumerate(self._each(self._try, faults), 1):
-            if trial is None:
-                left += 1
-            elif not (self._kills_the_test and trial.fault.kind in plan.KILLS):
-                result.trials.append(trial)
-                self._progress(f"[{number}/{len(faults)}] {trial.verdict}: {trial.fault}")
+        result.planned = len(faults)
+        for trial in filter(None, self._each(self._try, faults)):
+            result.trials.append(trial)
+            self._progress(f"[{len(result.trials)}/{len(faults)}] {trial.verdict}: {trial.fault}")
         result.trials.sort(key=lambda trial: (list(Kind).index(trial.fault.kind), trial.fault.target, trial.fault.skip))
-        if left:
+        if left := len(faults) - len(result.trials):
             reason = "" if options.stopped() else ", because the time budget was used up"
             result.notes.append(f"{left} of {len(faults)} faults were not tried{reason}.")
         if not any(trial.run.fired for trial in result.trials):
@@ -183,16 +195,14 @@ class _Search:
                 else f"None of the {len(result.trials)} faults was reached. The test's requests differ in each run, or "
                 "it ends all rules, for example with `quorate fault heal`."
             )
-        if self._kills_the_test or not any(fault.kind in plan.KILLS for fault in faults):
-            result.notes.append("Kills need an application that runs in a child process of the test.")
+        if sum(trial.fault.kind in plan.KILLS for trial in result.trials) == len(result.having(Ending.NOT_RESTARTED)):
+            result.notes.append("Kills need an application that the test runs in a child process, and restarts.")
         if not options.all_requests:
             result.notes.append("Reads, and the writes between the first and the last of each kind, got no faults.")
 
-    def _try(self, fault: Fault) -> Trial | None:
+    def _try(self, fault: Fault, *, may_shorten: bool = True) -> Trial | None:
         """Return the fault's trial, or None if there is no time for it."""
         options, recordings = self._options, self._result.recordings
-        if self._kills_the_test and fault.kind in plan.KILLS:
-            return Trial(fault, Run(Ending.UNCLASSIFIED))
         if 0 < options.budget < time.monotonic() - self._started:
             return None
         run = self._run(fault)
@@ -200,10 +210,16 @@ class _Search:
             return None
         if not run.fired and fault.earlier:
             return self._try(fault._replace(skip=fault.earlier[0], earlier=fault.earlier[1:]))
-        # Behind a launcher such as `go test`, the test is a child too. Only its silent death, without a restart, shows
-        # that.
-        if fault.kind in plan.KILLS and run.fired and run.outcome is Ending.UNCLASSIFIED:
-            self._kills_the_test |= len({request.pid for request in run.requests}) == 1
+        later = list(dropwhile(lambda request: not request.fault, run.requests))
+        if later and run.outcome in (Ending.ERROR, Ending.UNCLASSIFIED):
+            # Behind a launcher such as `go test`, the test is a child too, and can be killed.
+            if fault.kind in plan.KILLS and all(request.pid == later[0].pid for request in later):
+                return Trial(fault, run._replace(outcome=Ending.NOT_RESTARTED))
+            # The retries wait behind a late response, so all of them may time out. Release it at the first.
+            retry = next(filter(fault.target.matches, later[1:]), None)
+            if fault.kind is Kind.LATE_RESPONSE and retry and may_shorten:
+                ms = round(((retry.time - later[0].time) * SECOND + _RETRY_MARGIN) / MILLISECOND)
+                return self._try(fault._replace(action={**fault.action, "ms": ms}), may_shorten=False)
         states = [recording.state for recording in recordings if recording.state is not None]
         if run.fired and run.outcome is Ending.PASSED and states and run.state is not None:
             return Trial(fault, run._replace(state=run.state._replace(entries=())), state.compare(states, run.state))
@@ -213,15 +229,8 @@ class _Search:
         """Replay one fault of each cause while nothing else runs, so that neither load nor a collision is reported."""
         result = self._result
         causes: dict[object, list[Trial]] = {}
-        failed = [trial for trial in result.trials if trial.ended(Ending.ASSERTION_FAILED)]
-        failed.sort(key=lambda trial: not trial.fault.target.patterns)
-        first_kill = next((trial.fault for trial in failed if trial.fault.kind is Kind.KILL_BEFORE), None)
-        for trial in failed:
-            fault = trial.fault
-            # A request without a resource, such as InitProducerId, only prepares a write. A kill there prevents that.
-            if fault.kind in plan.KILLS and not fault.target.patterns:
-                fault = first_kill or fault
-            causes.setdefault((fault.target, fault.kind in plan.EXECUTED), []).append(trial)
+        for trial in result.having(Ending.ASSERTION_FAILED):
+            causes.setdefault((trial.fault.target, trial.fault.kind in plan.EXECUTED), []).append(trial)
         for trials in causes.values():
             if finding := self._replay(trials):
                 result.findings.append(finding)

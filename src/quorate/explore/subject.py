@@ -20,6 +20,8 @@ class Ending(Enum):
     UNCLASSIFIED = "not classified"
     """The test failed, and it is unknown whether an assertion did."""
     STALLED = "stalled"
+    NOT_RESTARTED = "not restarted"
+    """A kill has hit the test itself, or a process that nothing has replaced."""
 
 
 class Run(NamedTuple):

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from difflib import SequenceMatcher
 from fnmatch import fnmatchcase
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.common.text_table import printable
 from quorate.faults.request_log import LoggedRequest
@@ -17,37 +17,20 @@ _REQUESTS_SHOWN: Final = 8
 _WIDTH: Final = 160
 
 
-class RuleText(NamedTuple):
-    """Three ways to add the same rule."""
-
-    python: str
-    """A call on the pytest ``fixture``, which by default has the service's name."""
-    command: str
-    """A line for a shell."""
-    json: str
-    """The body of a POST request."""
-
-
-def render(fields: Mapping[str, object], fixture: str = "") -> RuleText:
-    """Return the texts for the fields of ``add_rule``, without defaults and the ``ancestor`` of one run."""
-    stated = {
-        name: value
-        for name, value in fields.items()
-        if value not in (None, "", _DEFAULTS.get(name)) and name != "ancestor"
-    }
+def render(fields: Mapping[str, object], fixture: str = "") -> str:
+    """Return the call on a pytest ``fixture``, or else the shell command, that adds a rule with these fields."""
+    stated = {name: value for name, value in fields.items() if value not in (None, "", _DEFAULTS.get(name))}
     service, action, operation = (str(stated[name]) for name in ("service", "action", "operation"))
     options = {name: value for name, value in stated.items() if name not in ("service", "action", "operation")}
-    arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
-    arguments += [f"{name}={_literal(value)}" for name, value in options.items() if name not in _POSITIONAL]
+    if fixture:
+        arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
+        arguments += [f"{name}={_literal(value)}" for name, value in options.items() if name not in _POSITIONAL]
+        return f"{fixture}.faults.{action}({', '.join(arguments)})"
     words = ["quorate", "fault", "add", service, action, operation]
     for name, value in options.items():
         option = f"--{name.replace('_', '-')}"
         words += [option] if value is True else [f"{option}={value}"] if str(value)[0] == "-" else [option, str(value)]
-    return RuleText(
-        f"{fixture or service}.faults.{action}({', '.join(arguments)})",
-        shlex.join(words),
-        json.dumps(stated),
-    )
+    return shlex.join(words)
 
 
 def _literal(value: object) -> str:

@@ -78,11 +78,10 @@ def test_a_bug_is_found_and_its_rule_repeats_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("option", "status", "text"),
     [
-        ("--jobs=2", 0, "could not be classified"),
-        ("--assertion-status=7", 1, "Failure   CHECK: unknown"),
+        ("--jobs=2", 3, "No verdict under"),
         ("--assertion-pattern=^CHECK", 1, "Failure   CHECK: unknown"),
         ("--budget=0.001", 3, "budget was used up before any fault"),
-        ("--all-requests", 0, "lost request"),
+        ("--all-requests", 3, "lost request"),
         ("--reset=echo broken; exit 4", 125, "the command of --reset exited with 4: broken"),
     ],
 )

@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 import pytest
 from tests.support.processes import restore_signals, wait_until
 
-from quorate.explore import pytest_verdict
+from quorate.explore import failures
 from quorate.explore.subject import Ending
 
 pytestmark = pytest.mark.slow
@@ -176,9 +176,9 @@ class TestOverridden:
     done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-limit=15", "--quorate-jobs=4", *workers)
     assert done.returncode == 3, done.stdout + done.stderr
     for text in (
-        "3 passed, 4 skipped",
-        "2 errors",
-        "pytest exited with 9",
+        "2 passed, 4 skipped",
+        "3 errors",
+        "It exited with 9",
         "It was still running after 15 s",
         "fails without any fault",
         "sends no request",
@@ -201,15 +201,15 @@ def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
         "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "UNCLASSIFIED AssertionError: x",
         "try: 1 / 0\n    except Exception: pytest.fail('x')": "UNCLASSIFIED Failed: x",
         "try: assert 0\n    except AssertionError: pytest.fail('x')": "ASSERTION_FAILED Failed: x",
-        "exec('assert False', {'__name__': 'kafka.conn'})": "ERROR AssertionError",
+        "exec(compile('assert False', '/site-packages/kafka/conn.py', 'exec'))": "ERROR AssertionError",
         "request.getfixturevalue('kv')": "ERROR UsageError: the fixture kv starts its own cluster",
     }
     tests = "".join(f"def test_{number}(request):\n    {line}\n" for number, line in enumerate(cases))
     tests += "@pytest.fixture\ndef broken():\n    assert 0\ndef test_setup(broken):\n    pass\n"
     (folder := tmp_path / "reports").mkdir()
-    run(tmp_path, "import pytest\n" + tests, **pytest_verdict.environment(str(folder)))
-    found = [f"{one['outcome']} {one['failure']}" for one in pytest_verdict.reports(str(folder))]
-    for line, start in zip(found, [*cases.values(), "ERROR AssertionError"], strict=True):
+    run(tmp_path, "import pytest\n" + tests, **failures.pytest_environment(str(folder)))
+    found = [f"{one['outcome']} {one['failure']}" for one in failures.pytest_reports(str(folder))]
+    for line, start in zip(found, [*cases.values(), "UNCLASSIFIED AssertionError"], strict=True):
         assert line.startswith(start)
     failure = "OSError: AssertionError: no\nin test_app.py::test_0, line 3"
-    assert pytest_verdict.read(str(folder)) == (Ending.ERROR, failure)
+    assert failures.pytest_failure(str(folder)) == (Ending.ERROR, failure)

@@ -30,9 +30,17 @@ CASES = {
     "npm": ("npm", "exec", "--offline", "-c", "node -e 'assert(0)'", WRONG),
     "except": (*PYTHON, "try: 1 / 0\nexcept Exception: assert False", UNKNOWN),
     "finally": (*PYTHON, "try: 1 / 0\nfinally: assert False", UNKNOWN),
-    "library": (*PYTHON, "exec('assert 0', {'__name__': 'kafka.conn'})", ERROR),
+    "clean-up": (*PYTHON, "try: assert 0\nfinally: raise OSError", UNKNOWN),
+    "exec": (*PYTHON, "import os, sys; os.execv(sys.executable, [sys.executable, '-c', 'assert 0'])", WRONG),
+    "library": (*PYTHON, "exec(compile('assert 0', '/site-packages/kafka/conn.py', 'exec'))", ERROR),
+    "own package": (*PYTHON, "exec('assert 0', {'__name__': 'kafka.test_orders'})", WRONG),
     "unittest": (*PYTHON, UNITTEST.format("self.assertEqual(1, 2)"), WRONG),
     "unittest, except": (*PYTHON, UNITTEST.format("try: 1 / 0\n  except Exception: self.fail()"), UNKNOWN),
+    "unittest, clean-up": (*PYTHON, UNITTEST.format("try: self.fail()\n  finally: raise OSError"), UNKNOWN),
+    "unittest, tearDown": (*PYTHON, UNITTEST.format("self.fail()\n def tearDown(self): raise OSError"), UNKNOWN),
+    "unittest, subclass": (*PYTHON, UNITTEST.format("raise type('Twice', (AssertionError,), {})"), WRONG),
+    "node, cause": (*NODE, "try { assert(0) } catch (cause) { throw Error('gave up', {cause}) }", UNKNOWN),
+    "node, no prototype": (*NODE, "throw Object.create(null)", ERROR),
     "node": (*NODE, "(async () => assert.equal(1, 2))()", WRONG),
     "node, error": (*NODE, NODE_WORKER + "throw Error('lost')", ERROR),
     "node, exit": (*NODE, NODE_WORKER + "process.exit(1)", UNKNOWN),
@@ -61,6 +69,13 @@ def test_a_command_that_is_a_client_is_no_launcher(tmp_path: Path) -> None:
     with closing(KeptProcess(words, failures.environment(os.environ, str(tmp_path)))) as process:
         assert process.run(280) == 1
         assert failures.read(str(tmp_path), process.pid, process.output(), clients={process.pid}) is None
+
+
+def test_a_script_whose_parent_is_a_client_is_a_worker(tmp_path: Path) -> None:
+    words = [*LAUNCHER, *LAUNCHER, *PYTHON, "import os; os.write(1, b'%d ' % os.getppid()); raise OSError"]
+    with closing(KeptProcess(words, failures.environment(os.environ, str(tmp_path)))) as process:
+        assert process.run(280) == 1
+        assert failures.read(str(tmp_path), process.pid, "", clients={int(process.output().split()[0])}) is None
 
 
 def test_the_users_sitecustomize_still_runs(tmp_path: Path) -> None:

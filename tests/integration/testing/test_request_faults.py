@@ -420,13 +420,12 @@ def test_a_rule_that_never_fired_shows_the_nearest_requests(
     ],
 )
 def test_the_printed_forms_add_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
-    control, text = cluster._running().control, render({"service": "kafka", **fields})
+    control, rule = cluster._running().control, {"service": "kafka", **fields}
     control.request("add_rule", service="kafka", **fields)
-    control.request("add_rule", **json.loads(text.json))
-    eval(text.python, {"kafka": cluster.kafka})
-    assert main(["fault", "--data-dir", cluster.data_dir, *shlex.split(text.command)[2:]]) == 0
-    first, *others = (rule["rule"] for rule in control.request("remove_rules"))
-    assert others == [first] * 3
+    eval(render(rule, "kafka"), {"kafka": cluster.kafka})
+    assert main(["fault", "--data-dir", cluster.data_dir, *shlex.split(render(rule))[2:]]) == 0
+    first, *others = (row["rule"] for row in control.request("remove_rules"))
+    assert others == [first] * 2
 
 
 def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:

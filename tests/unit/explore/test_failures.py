@@ -19,9 +19,9 @@ def classify(output: str, alone: bool = True) -> tuple[Ending, str]:
 
 @pytest.mark.parametrize("path", OUTPUTS, ids=[path.stem for path in OUTPUTS])
 def test_real_output(path: Path) -> None:
-    expected = Ending.ASSERTION_FAILED if ".assertion" in path.name else Ending.ERROR
+    endings = {".assertion": Ending.ASSERTION_FAILED, ".error": Ending.ERROR, ".unknown": Ending.UNCLASSIFIED}
     outcome, text = classify(path.read_text("utf-8"))
-    assert outcome is (Ending.UNCLASSIFIED if path.stem == "go.error" else expected), text
+    assert outcome is endings[path.suffixes[0]], text
     assert "worker" not in text
 
 
@@ -33,6 +33,8 @@ def test_real_output(path: Path) -> None:
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: kafka: broker not available\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: Pay() = EOF, want nil\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:8: got 1 of expected 3\n    pay_test.go:9: EOF\nFAIL\n",
+        "T > pays FAILED\n    java.lang.AssertionError at T.java:2\n\n1 test completed, 1 failed\n",
+        "1) pays(T)\norg.a.TimeoutException\n\tat T.a(T.java:2)\nCaused by: java.lang.AssertionError\n",
         "1) pays(T)\njava.lang.AssertionError: lost\n\tat org.junit.Assert.fail(Assert.java:89)\n\tat T.a(T.java:2)\n",
         'Exception in thread "main" java.lang.AssertionError\n\tat T.main(T.java:2)\nCaused by: java.io.IOException\n',
     ],
@@ -41,11 +43,27 @@ def test_what_could_be_either_is_not_classified(output: str) -> None:
     assert classify(output)[0] is Ending.UNCLASSIFIED
 
 
-@pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "junit", "pytest"])
+@pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "junit", "pytest", "cargo"])
 def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -> None:
     assertion, error = (path.read_text("utf-8") for path in OUTPUTS if path.name.startswith(f"{framework}."))
     assert classify(error + assertion)[0] is Ending.ERROR
     assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("assertion failed: total == 60", Ending.ASSERTION_FAILED),
+        ("assertion failed: pay().is_ok()", Ending.UNCLASSIFIED),
+        ("assertion `left == right` failed\n  left: Err(Lost)\n right: Ok(60)", Ending.UNCLASSIFIED),
+        ("called `Result::unwrap()` on an `Err` value: Any { .. }", Ending.UNCLASSIFIED),
+        ("the message of assert! or of expect", Ending.UNCLASSIFIED),
+    ],
+)
+def test_a_panic_in_rust(message: str, expected: Ending) -> None:
+    start = "---- pays stdout ----\nError: only logged\n"
+    assert classify(f"{start}\nthread 'pays' panicked at t.rs:2:4:\n{message}\n")[0] is expected
+    assert classify(f"{start}\n\nfailures:\n")[0] is Ending.ERROR
 
 
 def test_an_unexpected_error_in_go_has_surfaced() -> None:

@@ -123,11 +123,32 @@ def test_other_failures_are_listed_but_are_no_finding(outcome: Ending, heading: 
     assert heading in report.render(result)
 
 
-def test_kills_before_a_write_and_at_its_preparation_are_one_finding() -> None:
-    subject = Scripted(lambda rule: fails_at("kill_client")({} if rule.get("after_commit") else rule), pid=WORKER)
-    subject.requests.insert(0, request("multi", "", pid=WORKER)._replace(names={}))
-    (finding,) = searched(subject).findings
-    assert finding.trial.fault.target.operation == "setData"
+def test_a_producer_is_killed_at_its_writes_and_not_at_its_start() -> None:
+    start = request("InitProducerId", "", pid=WORKER)._replace(service="kafka", names={})
+    run = Run(Ending.PASSED, requests=[start, start._replace(operation="EndTxn")], pid=TEST)
+    kills = [fault for fault in plan.faults([run], all_requests=False, late=1) if fault.kind in plan.KILLS]
+    assert {fault.target.operation for fault in kills} == {"EndTxn"}
+
+
+def test_a_failure_that_is_not_classified_is_no_clean_result() -> None:
+    result = searched(Scripted(fails_at("drop_response", outcome=Ending.UNCLASSIFIED)))
+    assert "No wrong outcome" not in report.render(result)
+    assert ElementTree.fromstring(report.junit(result))[0].get("errors") == "2"
+
+
+def test_a_late_response_that_outlasts_all_retries_is_tried_until_the_first() -> None:
+    class Retrying:
+        name = "test"
+
+        def run(self, rule: RuleFields | None, limit: float) -> Run:
+            first = request("setData", "/a")
+            if not rule or "ms" not in rule:
+                return Run(Ending.PASSED, "", [first], bool(rule), pid=TEST)
+            requests = [first._replace(fault="delay_response"), first._replace(time=1), first._replace(time=2)]
+            return Run(Ending.ERROR if int(str(rule["ms"])) > 3000 else Ending.ASSERTION_FAILED, "", requests, True)
+
+    (finding,) = search(Retrying(), Options(), print).findings
+    assert finding.trial.fault.rule["ms"] == 1100
 
 
 def test_a_failure_that_does_not_recur_is_no_finding() -> None:
@@ -150,6 +171,13 @@ def test_the_report_of_an_error_expands_the_tabs_of_the_failure() -> None:
     assert report.render(result).endswith("    FAIL    shop\n")
 
 
+def test_a_test_that_fails_before_any_write_gets_a_hint() -> None:
+    subject = Scripted(lambda rule: Ending.STALLED)
+    assert "TLS" not in searched(subject).error
+    subject.requests = []
+    assert "TLS" in searched(subject).error
+
+
 def test_a_test_without_requests_is_an_error() -> None:
     subject = Scripted(fails_at())
     subject.requests = []
@@ -160,6 +188,7 @@ def test_a_fault_that_is_not_reached_moves_to_an_earlier_request_and_never_passe
     result = searched(Scripted(lambda rule: None if rule.get("skip") == 3 or "ms" in rule else Ending.PASSED))
     assert [trial.fault.skip for trial in result.trials if trial.fault.kind is Kind.LOST_RESPONSE] == [0, 2]
     assert result.trials[-1].verdict == "not reached"
+    assert f"under {len(result.trials) - 1} of {len(result.trials)} faults" in report.summary(result)
 
 
 def test_a_search_that_reaches_no_fault_is_an_error() -> None:
@@ -195,10 +224,18 @@ def test_the_runs_before_an_interruption_are_kept(action: str) -> None:
     assert "The search was interrupted." in report.render(result)
 
 
-def test_a_test_behind_a_launcher_is_killed_only_once() -> None:
-    result = searched(subject := Scripted(fails_at("kill_client", outcome=Ending.UNCLASSIFIED), pid=WORKER))
-    assert [rule.get("action") for rule in subject.rules].count("kill_client") == 1
-    assert {trial.verdict for trial in result.trials} == {"passed"}
+@pytest.mark.parametrize(("sender", "verdict"), [(WORKER, "not restarted"), (WORKER + 1, "not classified")])
+def test_a_kill_that_ends_the_test_prevents_no_other_kill(sender: int, verdict: str) -> None:
+    def behavior(rule: RuleFields) -> Ending:
+        if rule.get("action") != "kill_client":
+            return Ending.PASSED
+        return Ending.ASSERTION_FAILED if rule.get("skip") else Ending.UNCLASSIFIED
+
+    subject = Scripted(behavior, pid=WORKER)
+    subject.requests = [subject.requests[0]._replace(fault="kill_client"), request("setData", "/a", pid=sender)]
+    result = searched(subject)
+    assert result.findings
+    assert {trial.verdict for trial in result.trials} == {"passed", "wrong outcome", verdict}
 
 
 def test_each_recipe_exists() -> None:

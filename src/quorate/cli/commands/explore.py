@@ -1,6 +1,6 @@
 """``quorate explore``: searches a test for consistency bugs, with one fault in each run (docs/testing/explore.md).
 
-The exit status is 1 only for a wrong outcome. It is 3 if the test cannot be searched, and otherwise as for ``run``.
+The exit status is 1 only for a wrong outcome. It is 3 without a verdict, and otherwise as for ``run``.
 """
 
 import argparse
@@ -11,7 +11,6 @@ import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final
 
 from quorate.cli import duration, interrupts, output
 from quorate.cli.commands import run as run_command
@@ -22,8 +21,6 @@ from quorate.explore.command import Command
 from quorate.explore.process import KeptProcess
 from quorate.explore.search import Options, Result, search
 from quorate.runtime.process import syscalls
-
-_NOT_SEARCHED: Final = 3
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -37,7 +34,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--reset", metavar="COMMAND", help="a shell command that deletes the test's data before each run")
     add("--junit-xml", metavar="FILE", help="also write the result to this file")
     add("--assertion-pattern", metavar="REGEX", type=_pattern, help="the output that shows a failed assertion")
-    add("--assertion-status", metavar="N", type=int, help="the exit status that shows a failed assertion")
 
 
 def _pattern(text: str) -> re.Pattern[str]:
@@ -52,8 +48,6 @@ def run(arguments: argparse.Namespace) -> int:
     names = run_command.services(arguments)
     if not (words := run_command.command(arguments, "explore")):
         return run_command.NOT_FOUND
-    if arguments.assertion_status is not None and not 0 < arguments.assertion_status < 256:
-        raise UsageError(f"--assertion-status: expected a number from 1 to 255, found {arguments.assertion_status}")
     times = {name: duration.seconds(f"--{name}", getattr(arguments, name)) for name in ("budget", "limit", "late")}
     jobs = _jobs(arguments)
     if arguments.junit_xml:
@@ -64,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
             raise UsageError(f"--junit-xml {arguments.junit_xml}: {error.strerror}") from None
     with interrupts.noted() as stopped:
         cluster = functools.partial(_cluster, arguments, names, stopped, functools.cache(run_command.report))
-        subject = Command(words, cluster, stopped, arguments.assertion_pattern, arguments.assertion_status)
+        subject = Command(words, cluster, stopped, arguments.assertion_pattern)
         options = Options(jobs, times["budget"], arguments.all_requests, times["limit"], times["late"], stopped)
         result = Result(subject.name)
         try:
@@ -77,7 +71,7 @@ def run(arguments: argparse.Namespace) -> int:
             if arguments.junit_xml and (result.error or result.runs):
                 Path(arguments.junit_xml).write_text(report.junit(result), encoding="utf-8")
         output.print_text("\n" + report.render(result))
-        return interrupts.INTERRUPTED if stopped() else _NOT_SEARCHED if result.error else int(bool(result.findings))
+        return interrupts.INTERRUPTED if stopped() else result.status
 
 
 def _jobs(arguments: argparse.Namespace) -> int:

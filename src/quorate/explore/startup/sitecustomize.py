@@ -10,19 +10,20 @@ import sys
 from contextlib import suppress
 
 CLIENTS = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "redis", "valkey", "quorate")
-"""The packages whose own assertions are errors of a client, and no verdict of the test."""
+"""The installed packages whose own assertions are errors of a client, and no verdict of the test."""
 
 
 def classify(error: BaseException, assertions: tuple[type[BaseException], ...] = (AssertionError,)) -> tuple[str, str]:
     """Return the name of the ``Ending`` for the exception that has ended a test, and its description."""
-    wrong = [one for one in _leaves(error) if _is_assertion(one, assertions)]
-    if not wrong:
-        return "ERROR", _describe(error)
     involved = _leaves(error)
     for one in involved:
-        if not _is_assertion(one, assertions):
-            return "UNCLASSIFIED", f"{_describe(wrong[0])}\nIt came with another exception: {_describe(one)}"
         involved += [cause for cause in _leaves(one.__cause__ or one.__context__) if cause not in involved]
+    wrong = [one for one in involved if _is_assertion(one, assertions)]
+    if not wrong:
+        return "ERROR", _describe(error)
+    others = [one for one in involved if one not in wrong]
+    if others:
+        return "UNCLASSIFIED", f"{_describe(wrong[0])}\nIt came with another exception: {_describe(others[0])}"
     return "ASSERTION_FAILED", _describe(wrong[0])
 
 
@@ -37,11 +38,10 @@ def _leaves(error: BaseException | None) -> list[BaseException]:
 
 
 def _is_assertion(error: BaseException, assertions: tuple[type[BaseException], ...]) -> bool:
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    package = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] if trace else ""
-    return isinstance(error, assertions) and package not in CLIENTS
+    trace, path = error.__traceback__, ""
+    while trace is not None:
+        path, trace = trace.tb_frame.f_code.co_filename, trace.tb_next
+    return isinstance(error, assertions) and not any(f"-packages/{name}/" in path for name in CLIENTS)
 
 
 def _install() -> None:
@@ -51,12 +51,13 @@ def _install() -> None:
     with suppress(ImportError):
         __import__(__name__)
     sys.modules.setdefault(__name__, this)
-    if os.environ.get("QUORATE_EXPLORE_SCRIPT"):
+    previous, pid = sys.excepthook, os.getpid()
+    if os.environ.setdefault("QUORATE_EXPLORE_SCRIPT", str(pid)) != str(pid):
         return  # A script has started this process, so it is a worker.
-    folder, previous, pid = os.environ.get("QUORATE_EXPLORE_REPORTS"), sys.excepthook, os.getpid()
+    path = f"{os.environ.get('QUORATE_EXPLORE_REPORTS')}/{pid}.{os.getppid()}.uncaught"
 
     def report(text: str) -> None:
-        with suppress(OSError), open(f"{folder}/{pid}.uncaught", "wb") as file:
+        with suppress(OSError), open(path, "wb") as file:
             file.write(text.encode(errors="replace"))
 
     def hook(kind: type[BaseException], error: BaseException, trace: object) -> None:
@@ -64,7 +65,6 @@ def _install() -> None:
             report("\n".join(classify(error)))
         previous(kind, error, error.__traceback__)
 
-    os.environ["QUORATE_EXPLORE_SCRIPT"] = str(pid)
     report("")
     sys.excepthook = hook
 
