@@ -87,8 +87,8 @@ class History:
         """The file that the history was read from."""
         self.lines: list[int] = []
         """The line number of each operation's invocation in ``source``."""
-        self.last_ok = 0
-        """The latest invocation time of any successful operation."""
+        self._last_ok: dict[str, int] = {}
+        """The latest invocation time of a successful operation, by name."""
         self._clock = clock
         self._steps = 0
         self._guard = threading.Condition()
@@ -121,7 +121,7 @@ class History:
             if self._stream is not None:
                 self._stream.write(_ending(operation, self._ids.pop(operation)))
             if outcome == "ok":
-                self.last_ok = max(self.last_ok, operation.invoked)
+                self._last_ok[operation.name] = max(self._last_ok.get(operation.name, 0), operation.invoked)
             self._guard.notify_all()
 
     @contextmanager
@@ -156,10 +156,11 @@ class History:
             if operation.finished == NEVER:
                 self.end(operation, outcome, operation.result)
 
-    def wait_ok_after(self, moment: int, seconds: float) -> float:
+    def wait_ok_after(self, name: str, moment: int, seconds: float) -> float:
         """Wait until an operation that was invoked after ``moment`` has succeeded.
 
         Args:
+            name: The name of the operation. Operations with other names do not count.
             moment: A time of the history's clock, in nanoseconds.
             seconds: The timeout, in real time.
 
@@ -171,12 +172,12 @@ class History:
         """
         deadline = time.monotonic() + seconds
         with self._guard:
-            while self.last_ok <= moment:
+            while self._last_ok.get(name, 0) <= moment:
                 left = deadline - time.monotonic()
                 if left <= 0:
-                    raise TimeoutError(f"no operation succeeded for {seconds:g} s")
+                    raise TimeoutError(f"no {name} operation succeeded for {seconds:g} s")
                 self._guard.wait(left)
-            first = min(op.ended for op in self.operations if op.outcome == "ok" and op.invoked > moment)
+            first = min(op.ended for op in self.ended(name, "ok") if op.invoked > moment)
         return (first - moment) / SECOND
 
     def acknowledged(self) -> int:

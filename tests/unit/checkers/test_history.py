@@ -78,21 +78,22 @@ class TestWaitOkAfter:
         history.end(early, "ok")
         late = history.invoke("a", "set")
 
-        waiting = threading.Thread(target=lambda: seconds.append(history.wait_ok_after(moment, 60)))
+        waiting = threading.Thread(target=lambda: seconds.append(history.wait_ok_after("set", moment, 60)))
         seconds: list[float] = []
         waiting.start()
         history.end(late, "ok")
         waiting.join()
         assert seconds == [(late.ended - moment) / 1e9]
 
-    def test_earlier_and_failed_operations_do_not_count(self) -> None:
+    def test_earlier_failed_and_other_operations_do_not_count(self) -> None:
         history = History()
         early = history.invoke("a", "set")
         moment = time.monotonic_ns()
         history.end(early, "ok")
         history.end(history.invoke("a", "set"), "fail")
-        with pytest.raises(TimeoutError, match=r"no operation succeeded for 0\.01 s"):
-            history.wait_ok_after(moment, 0.01)
+        history.end(history.invoke("a", "get"), "ok")
+        with pytest.raises(TimeoutError, match=r"no set operation succeeded for 0\.01 s"):
+            history.wait_ok_after("set", moment, 0.01)
 
 
 def test_several_threads_record_into_one_history(tmp_path: Path) -> None:

@@ -225,7 +225,7 @@ class Load:
 
     def wait_for_write(self) -> float:
         """Wait until a write that starts after this call succeeds, and return the elapsed seconds."""
-        return self.history.wait_ok_after(time.monotonic_ns(), TIMEOUT)
+        return self.history.wait_ok_after("send", time.monotonic_ns(), TIMEOUT)
 
     def states(self) -> list[Any]:
         """Return each partition's state with the highest leader epoch. A partitioned node reports a stale state."""
