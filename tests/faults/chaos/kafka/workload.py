@@ -4,8 +4,11 @@ import contextlib
 import json
 import signal
 import subprocess
+import sys
 import threading
 import time
+import traceback
+import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
@@ -44,7 +47,7 @@ class Client(threading.Thread):
     """A client thread that runs until ``ending`` is set. ``finish`` re-raises its exception."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(name=name)
+        super().__init__(name=name, daemon=True)  # A stuck client must not keep pytest from exiting.
         self.ending = threading.Event()
         self._error: BaseException | None = None
 
@@ -60,9 +63,39 @@ class Client(threading.Thread):
     def finish(self) -> None:
         self.ending.set()
         self.join(TIMEOUT)
-        assert not self.is_alive(), f"{self.name} does not end"
+        if self.is_alive():
+            place = traceback.extract_stack(sys._current_frames()[self.ident or 0])[-1]
+            where = f"{Path(place.filename).name}:{place.lineno}"
+            self.report_stuck(f"{self.name} is still in `{place.line}` ({where}) after {TIMEOUT} s")
         if self._error is not None:
             raise self._error
+
+    def report_stuck(self, message: str) -> None:
+        raise AssertionError(message)
+
+
+class ConsumerClient(Client):
+    """A client with a librdkafka consumer. It tells a deadlock in the library from a wait for a broker.
+
+    The main thread of librdkafka can deadlock, with any broker (confluentinc/librdkafka#5476), and ``close`` then never
+    returns. That thread also emits the statistics, and continues to do so while it waits for a broker.
+    """
+
+    def __init__(self, name: str, settings: dict[str, Any]) -> None:
+        super().__init__(name)
+        self._responsive = False
+        """Whether statistics have arrived since ``ending`` was set."""
+        self._consumer = confluent_kafka.Consumer(
+            {**settings, "statistics.interval.ms": 1000, "stats_cb": self._on_statistics}
+        )
+
+    def _on_statistics(self, statistics: str) -> None:
+        self._responsive = self.ending.is_set()
+
+    def report_stuck(self, message: str) -> None:
+        if self._responsive:
+            raise AssertionError(f"{message}, and the main thread of librdkafka is running")
+        warnings.warn(f"{message}, because the main thread of librdkafka is deadlocked", stacklevel=1)
 
 
 class Writer(Client):
@@ -111,14 +144,13 @@ class Writer(Client):
         producer.produce(self._topic, value, partition=partition, on_delivery=done)
 
 
-class Reader(Client):
+class Reader(ConsumerClient):
     """A consumer that reads all partitions from the beginning, with manual assignment."""
 
     def __init__(self, name: str, bootstrap: str, topic: str, partitions: int, history: History) -> None:
-        super().__init__(name)
         settings = {"bootstrap.servers": bootstrap, "group.id": name, "enable.auto.commit": False}
         # An out-of-range offset must be an error instead of a reset.
-        self._consumer = confluent_kafka.Consumer({**settings, "auto.offset.reset": "error"})
+        super().__init__(name, {**settings, "auto.offset.reset": "error"})
         self._places = [TopicPartition(topic, partition, 0) for partition in range(partitions)]
         self._history = history
 
@@ -169,26 +201,26 @@ class Reader(Client):
                 assert error.code() != confluent_kafka.KafkaError._AUTO_OFFSET_RESET, error.str()
 
 
-class Member(Client):
+class Member(ConsumerClient):
     """A member of a consumer group that commits offsets. The group must get each acknowledged record at least once."""
 
     def __init__(self, name: str, bootstrap: str, topic: str, seen: set[str]) -> None:
-        super().__init__(name)
         settings = {"bootstrap.servers": bootstrap, "group.id": GROUP, "auto.commit.interval.ms": 500}
-        self._consumer = confluent_kafka.Consumer(
-            {**settings, "auto.offset.reset": "earliest", "session.timeout.ms": 6000}
-        )
+        super().__init__(name, {**settings, "auto.offset.reset": "earliest", "session.timeout.ms": 6000})
         self._topic = topic
         self._seen = seen
 
     def work(self) -> None:
         self._consumer.subscribe([self._topic])
         while not self.ending.is_set():
-            self._seen.update(
-                (message.value() or b"").decode()
-                for message in self._consumer.consume(BATCH, 0.1)
-                if message.error() is None
-            )
+            for message in self._consumer.consume(BATCH, 0.1):
+                error = message.error()
+                if error is None:
+                    self._seen.add((message.value() or b"").decode())
+                elif error.code() == confluent_kafka.KafkaError.NOT_COORDINATOR:
+                    # librdkafka leaves the retry of this OffsetFetch to its caller (confluentinc/librdkafka#5586).
+                    self._consumer.unsubscribe()
+                    self._consumer.subscribe([self._topic])
         self._consumer.close()
 
 
@@ -218,9 +250,10 @@ class Load:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for client in (*self._writers, *self._others):
+        running = [client for client in (*self._writers, *self._others) if not client.ending.is_set()]
+        for client in running:
             client.ending.set()
-        for client in (*self._writers, *self._others):
+        for client in running:
             client.join(TIMEOUT)
 
     def wait_for_write(self) -> float:
