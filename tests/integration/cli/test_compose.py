@@ -17,7 +17,7 @@ from quorate.errors import UsageError
 
 BROKERS = """
 x-broker: &broker
-  image: confluentinc/cp-kafka:${TAG:-7.6.0}
+  image: wurstmeister/kafka:${TAG:-2.13-2.8.1}
   env_file: [broker.env, {path: absent.env, required: false}]
 services:
   zoo: {image: "zookeeper:3.9", ports: ["127.0.0.1:${ZOO:-2181}:2181"], environment: {ZOO_TICK_TIME: 700}}
@@ -51,7 +51,8 @@ SENTINELS = """
 services:
   replica:
     image: bitnami/redis
-    environment: {REDIS_MASTER_HOST: master, REDIS_PASSWORD: a b, REDIS_MASTER_PASSWORD: a b, ALLOW_EMPTY_PASSWORD: no}
+    environment:
+      {REDIS_REPLICATION_MODE: slave, REDIS_MASTER_HOST: master, REDIS_PASSWORD: a b, REDIS_MASTER_PASSWORD: a b}
   master:
     image: docker.io/library/redis:7
     command: sh -c 'exec redis-server --requirepass "$$SECRET"'
@@ -59,7 +60,7 @@ services:
     ports: ["${ONE:-6379}:6379"]
   sentinel:
     image: bitnami/redis-sentinel
-    environment: [REDIS_MASTER_HOST=master, REDIS_MASTER_SET=shop, REDIS_SENTINEL_QUORUM=1]
+    environment: [REDIS_MASTER_HOST=master, REDIS_MASTER_SET=shop, REDIS_SENTINEL_QUORUM=1, REDIS_MASTER_PASSWORD=a b]
     ports: ["${TWO:-26379}:26379"]
 """
 KAFKA_CLIENT = """
@@ -78,6 +79,7 @@ sentinel = redis.Sentinel([("127.0.0.1", two)], password="a b", socket_timeout=1
 assert sentinel.discover_master("shop")[1] == one and sentinel.master_for("shop").set("key", 1)
 assert (os.environ["REDIS_SENTINEL_MASTER"], os.environ["REDIS_PASSWORD"]) == ("shop", "a b")
 """
+REDIS_DEFAULTS = {"appendonly": "no", "save": "3600 1 300 100 60 10000"}
 
 Translate = Callable[..., argparse.Namespace]
 
@@ -162,7 +164,7 @@ services:
     assert found.services == "redis=1,sentinel=3,consul=1"
     assert found.port == {"redis/1": 6379, "sentinel/1": 5000, "consul/1": 8500}
     assert found.set == {
-        "redis": {"maxmemory": "9mb"},
+        "redis": REDIS_DEFAULTS | {"maxmemory": "9mb"},
         "sentinel": {"master-name": "main", "quorum": "2"},
         "consul": {"datacenter": "eu"},
     }
@@ -179,7 +181,7 @@ services:
     ],
 )
 def test_other_ways_to_set_a_password(translate: Translate, service: dict[str, object]) -> None:
-    assert translate(yaml.safe_dump({"services": {"a": service}})).set == {"redis": {"requirepass": "x"}}
+    assert translate(yaml.safe_dump({"services": {"a": service}})).set["redis"] == REDIS_DEFAULTS | {"requirepass": "x"}
 
 
 @pytest.mark.parametrize(
@@ -201,6 +203,7 @@ def test_harmless_settings_are_accepted(translate: Translate, capsys: pytest.Cap
     found = translate("""
 services:
   off: {image: redis, deploy: {replicas: 0}}
+  zoo: {image: zookeeper, volumes: ["secrets:/etc/zookeeper/secrets"]}
   consul: {image: consul, environment: {CONSUL_LOCAL_CONFIG: '{"acl": {"enabled": false, "default_policy": "deny"}}'}}
   kafka:
     image: wurstmeister/kafka
@@ -209,9 +212,11 @@ services:
     volumes: ["/var/run/docker.sock:/var/run/docker.sock", "./data:/kafka"]
     environment: {HOSTNAME_COMMAND: exit 1, KAFKA_ZOOKEEPER_CONNECT: "zoo:2181", TZ: UTC}
 """)
-    assert (found.services, found.port, found.advertise) == ("consul=1,kafka=1", {"kafka/1": 9092}, "localhost")
-    assert capsys.readouterr().err.replace("quorate: ", "").splitlines()[2:] == [
+    assert found.services == "zookeeper=1,consul=1,kafka=1"
+    assert (found.port, found.advertise) == ({"kafka/1": 9092}, "localhost")
+    assert capsys.readouterr().err.replace("quorate: ", "").splitlines()[3:] == [
         "not starting off (it has no replicas)",
+        "warning: zoo: /etc/zookeeper/secrets has no effect here",
         "warning: kafka: HOSTNAME_COMMAND is not run; localhost replaces its output",
     ]
 
@@ -300,6 +305,10 @@ def test_what_cannot_be_carried_out_safely_is_refused(translate: Translate, serv
         ("image: consul, command: [agent, -hcl, 'watches=[{type=\"nodes\"}]']", "watches"),
         ("image: zookeeper, environment: [ZOO_KERBEROS_REALM=x]", "ZOO_KERBEROS_REALM"),
         ("image: zookeeper, environment: [ZOO_CFG_EXTRA=noSuchKey=x]", "noSuchKey"),
+        (
+            "image: zookeeper, environment: [ZOO_SERVERS=server.1=a:1:2;3 server.2=b:1:2 server.3=c:1:2:observer]",
+            "observer",
+        ),
         ("image: zookeeper, ports: [2181], command: /start-with-logins", "command"),
         ("image: apache/kafka, environment: [KRB5_CONFIG=/k]", "KRB5_CONFIG"),
         ("image: bitnami/kafka, volumes: ['./i:/opt/bitnami/scripts/libkafka.sh']", "/opt/bitnami/scripts/libkafka.sh"),
@@ -311,16 +320,55 @@ def test_what_is_not_known_to_be_harmless_needs_an_option(
     text = f"services: {{a: {{{keys}}}}}"
     with pytest.raises(UsageError, match=f"a: {name}.* is not carried out.* --compose-ignore {name}$"):
         translate(text)
-    assert not translate(text, f"--compose-ignore=other,{name}").set.keys() - {"kafka"}
+    found = translate(text, f"--compose-ignore=other,{name}").set
+    assert all(settings == REDIS_DEFAULTS for service, settings in found.items() if service != "kafka")
     assert f"warning: a: {name} is ignored" in capsys.readouterr().err
 
 
 def test_no_setting_of_a_further_member_is_lost(translate: Translate) -> None:
     text = "services: {a: {image: redis, command: --maxclients 9}, b: {image: redis, command: --slaveof a 1 %s}}"
     found = translate(text % "--rename-command KEYS k --save 9 1 --save 5 2")
-    assert found.set["redis"] == {"maxclients": "9", "rename-command": "KEYS k", "save": "9 1 5 2"}
+    assert found.set["redis"] == {"appendonly": "no", "maxclients": "9", "rename-command": "KEYS k", "save": "9 1 5 2"}
     with pytest.raises(UsageError, match=r"b: maxclients \(another member has another value\) is not carried out"):
         translate(text % "--maxclients 8")
+
+
+@pytest.mark.parametrize(
+    ("follower", "name"),
+    [
+        ("image: redis, command: --replicaof a 6379 --requirepass x", "masterauth"),
+        ("image: redis, command: --replicaof a 6379 --requirepass x --masterauth y", "masterauth"),
+        ("image: bitnami/redis-sentinel, environment: [REDIS_MASTER_HOST=a]", "auth-pass"),
+    ],
+)
+def test_followers_need_the_masters_password(translate: Translate, follower: str, name: str) -> None:
+    with pytest.raises(UsageError, match=f"b: a missing or wrong {name} .* --compose-ignore {name}$"):
+        translate(f"services: {{a: {{image: redis, command: --requirepass x}}, b: {{{follower}}}}}")
+
+
+def test_bitnami_decides_the_role_by_the_mode_and_has_a_quorum_of_two(translate: Translate) -> None:
+    found = translate("""
+services:
+  a: {image: bitnami/redis, environment: [REDIS_REPLICATION_MODE=master, REDIS_MASTER_HOST=a]}
+  b: {image: bitnami/redis-sentinel, environment: [REDIS_MASTER_HOST=a]}
+""")
+    assert (found.services, found.set) == ("redis=1,sentinel=1", {"sentinel": {"quorum": "2"}})
+
+
+@pytest.mark.parametrize("image", ["apache/kafka", "confluentinc/cp-kafka"])
+def test_variables_of_another_image_have_no_effect(
+    translate: Translate, capsys: pytest.CaptureFixture[str], image: str
+) -> None:
+    variables = "['KAFKA_CREATE_TOPICS=a:1:1', 'CREATE_TOPICS=b:1:1', KAFKA_CFG_NUM_PARTITIONS=3]"
+    found = translate(f"services: {{a: {{image: {image}, environment: {variables}}}}}")
+    assert not found.topic
+    assert "num.partitions" not in found.set["kafka"]
+    assert capsys.readouterr().err.count("has no effect, because this image does not read it") == 3
+
+
+def test_consul_datacenters_are_not_merged(translate: Translate) -> None:
+    found = translate("services: {a: {image: consul}, b: {image: consul, command: agent -dev -datacenter dc2}}")
+    assert (found.services, found.set) == ("consul=1", {})
 
 
 def test_name_without_a_value_in_an_env_file(translate: Translate, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ from quorate.errors import ConfigError, UsageError
 from quorate.kafka.config.server import InitialTopic
 
 _KAFKA_DEFAULTS = {"default.replication.factor": "1", "min.insync.replicas": "1"}  # `quorate up` raises them.
+_REDIS_DEFAULTS = {"appendonly": "no", "save": "3600 1 300 100 60 10000"}  # `quorate up` logs every write.
 _PER_MEMBER = ("broker.rack", "replica-priority", "slave-priority")
 _Groups = dict[str, list[images.Server]]
 
@@ -69,6 +70,10 @@ def _check_master(groups: _Groups, skipped: Mapping[str, str], path: Path) -> No
     if masters != 1 and any(each.cluster is None for each in servers):
         message = f"replicas and sentinels need one Redis master with a known image, found {masters}"
         raise ConfigError(message, str(path))
+    for each in servers:
+        if not each.cluster and started[0].settings.get("requirepass") not in (None, each.master_password):
+            name = "masterauth" if each.service == "redis" else "auth-pass"
+            each.container.unread[name] = f"a missing or wrong {name} (with Docker, the master would reject it)"
 
 
 def _check_unread(containers: list[file.Container], ignored: str, path: Path) -> None:
@@ -186,5 +191,7 @@ def _settings(group: list[images.Server]) -> dict[str, str]:
             if key == "requirepass" or (key in own and key not in _PER_MEMBER):
                 container.unread[key] = f"{key} (another member has another value)"
             else:
-                container.warnings.append(f"{key} has the same value as for another member")
+                container.warnings.append(f"it gets another member's {key}, because members share their settings")
+    if service.name == "redis" and "bitnami" not in group[0].container.image:
+        return _REDIS_DEFAULTS | accepted
     return (_KAFKA_DEFAULTS if service.name == "kafka" else {}) | accepted

@@ -25,7 +25,9 @@ _JAVA_START = (
     r"((/bin/)?(ba)?sh -c )?(sleep \d+s? ?(&&|;) ?)?(exec )?(/usr/bin/)?(start-kafka\.sh|zkServer\.sh start-foreground"
     r"|/etc/(confluent|kafka)/docker/run|/opt/bitnami/scripts/\w+/run\.sh)|"
 )
-_JAVA_MOUNTS = rf".*/((tools-)?log4j2?|logback|client|consumer|producer)\.\w+|({variables.SECRETS_DIR}|/run/secrets).*"
+_JAVA_MOUNTS = r".*/((tools-)?log4j2?|logback|client|consumer|producer)\.\w+|/(etc/(kafka|zookeeper)|run)/secrets.*"
+_KAFKA_READERS = {"KAFKA_CREATE_TOPICS": "wurstmeister", "CREATE_TOPICS": "debezium", r"KAFKA_CFG_\w+": "bitnami"}
+"""The variables that only one of the original images reads."""
 _ZOOKEEPER_VARIABLES = (
     r"(KAFKA_)?JMX\w+|ZOO(KEEPER)?_((CLIENT_)?PORT(_NUMBER)?|TICK_TIME|(INIT|SYNC)_LIMIT|((MY|SERVER)_)?ID|HEAP_SIZE"
     r"|LOG_(DIR|FILE|LEVEL)|(TOOLS_)?LOG4J_\w+|SASL_ENABLED)"
@@ -39,7 +41,7 @@ _CONSUL_CONFIG = "/consul/config"
 _CONSUL_LAYOUT = r"ports\.(http|serf_.*|server)|ui(_config)?|(log|advertise|retry|start|rejoin)_.*|pid_file|encrypt"
 _CONSUL_VARIABLES = r"CONSUL_(\w+_INTERFACE|LOCAL_CONFIG|HTTP_ADDR|ALLOW_PRIVILEGED_PORTS|DISABLE_PERM_MGMT)"
 _REDIS_LAYOUT = (
-    r"(|masterauth|auth-pass|protected-mode|pidfile|unixsocket.*|supervised|log-.*|\w+-epoch) .*|tls-port 0"
+    r"(|masterauth|protected-mode|pidfile|unixsocket.*|supervised|log-.*|\w+-epoch) .*|tls-port 0"
     r"|\S*(announce|resolve|known)-.*|user default on nopass( (sanitize-payload|~\*|&\*|\+@all))*"
 )
 _REDIS_REFUSED = re.compile(r"user|aclfile|tls-.*|include|loadmodule")
@@ -50,11 +52,12 @@ _BITNAMI = {
     "REDIS_(SENTINEL_)?PORT_NUMBER": "port",
     "REDIS_AOF_ENABLED": "appendonly",
     "REDIS_MASTER_HOST": "replicaof",
+    "REDIS_MASTER_PASSWORD": "masterauth",
     "REDIS_MASTER_SET": "master-name",
     "REDIS_SENTINEL_QUORUM": "quorum",
     "REDIS_SENTINEL_DOWN_AFTER_MILLISECONDS": "down-after-milliseconds",
     "REDIS_SENTINEL_FAILOVER_TIMEOUT": "failover-timeout",
-    "REDIS_(REPLICATION_MODE|PASSWORD|MASTER_(PASSWORD|PORT_NUMBER)|EXTRA_FLAGS)": "",
+    "REDIS_(REPLICATION_MODE|PASSWORD|MASTER_PORT_NUMBER|EXTRA_FLAGS)": "",
     r"REDIS_(\w*(ANNOUNCE|RESOLVE)\w*|(SENTINEL_)?TLS_ENABLED=(no|false))": "",
 }
 
@@ -69,6 +72,7 @@ class Server(NamedTuple):
     cluster: object = None
     host: str = ""
     topics: Sequence[server.InitialTopic] = ()
+    master_password: str = ""
 
 
 def _check_java(container: Container, handled: str, harmless: str = "") -> None:
@@ -84,7 +88,10 @@ def _kafka_environment(container: Container) -> dict[str, str]:
     """Return the variables for Kafka's parser, without those that need the container's files or programs."""
     found = {}
     for name, value in container.environment.items():
-        if name.startswith("KAFKA_SSL_"):
+        reader = next((image for pattern, image in _KAFKA_READERS.items() if re.fullmatch(pattern, name)), "")
+        if not re.search(f"{reader}|quorate-kafka", container.image):
+            container.warnings.append(f"{name} has no effect, because this image does not read it")
+        elif name.startswith("KAFKA_SSL_"):
             container.warnings.append("KAFKA_SSL_* has no effect here, because no listener with TLS is opened")
         else:
             found[name] = value.replace("_{HOSTNAME_COMMAND}", "localhost")
@@ -161,6 +168,7 @@ def _zookeeper(container: Container) -> Server | str:
     if "4lw.commands.whitelist" in settings:
         settings["4lw.commands.whitelist"] += ",srvr,mntr,cons"  # `quorate status` needs these.
     members = [key for key in found if key.startswith("server.")]
+    unread.check(container, {"observer" for key in members if ":observer" in found[key]})
     _, port = environment.parse(container.environment, lambda path: b"", lambda path: False).client_address or ("", 0)
     return Server(container, "zookeeper", port, settings, _SEVERAL if len(members) > 1 else container.name)
 
@@ -186,10 +194,12 @@ def _bitnami_redis(container: Container, words: list[str], is_sentinel: bool) ->
     password = "REDIS_SENTINEL_PASSWORD" if is_sentinel else "REDIS_PASSWORD"
     container.used_variables += [each.replace("REDIS_", "(REDIS|VALKEY)_") for each in (password, *_BITNAMI)]
     values = {name.replace("VALKEY_", "REDIS_"): value for name, value in container.environment.items() if value}
-    found = {"requirepass": values.get(password, "")}
+    found = {"requirepass": values.get(password, ""), "quorum": "2" if is_sentinel else ""}
     for pattern, key in _BITNAMI.items():
         for name in filter(re.compile(pattern).fullmatch, values):
             found[key] = values[name]
+    if values.get("REDIS_REPLICATION_MODE") not in ("slave", "replica"):
+        found.pop("replicaof", None)
     files = [path for path in container.mounts if "/mounted-etc" in path]
     return found, [*files, *words, *shlex.split(values.get("REDIS_EXTRA_FLAGS", ""))]
 
@@ -217,9 +227,11 @@ def _add_directive(container: Container, found: dict[str, str], words: list[str]
             if master != found.get("master-name"):
                 raise ConfigError("it monitors several masters, expected one")
     key = key.lower().replace("slaveof", "replicaof")
-    if key == "requirepass" and len(rest) != 1:
-        raise ConfigError(f"requirepass has {len(rest)} values, expected one")
-    value = rest[0] if key == "requirepass" else split_args.joined(rest)
+    key = "masterauth" if key in ("auth-pass", "primaryauth") else key
+    is_password = key in ("requirepass", "masterauth")
+    if is_password and len(rest) != 1:
+        raise ConfigError(f"{key} has {len(rest)} values, expected one")
+    value = rest[0] if is_password else split_args.joined(rest)
     is_added = key in _REPEATABLE and '""' not in (value, found.get(key, '""'))  # `save ""` clears the list.
     found[key] = f"{found[key]} {value}" if is_added else value
 
@@ -245,7 +257,8 @@ def _redis(container: Container) -> Server | str:
     settings = {key: text for key, text in found.items() if text and not re.fullmatch(_REDIS_LAYOUT, f"{key} {text}")}
     unread.check(container, filter(_REDIS_REFUSED.fullmatch, settings))
     cluster = None if is_sentinel or "replicaof" in found else container.name
-    return Server(container, service, int(found.get("port", port)), settings, cluster)
+    port = int(found.get("port", port))
+    return Server(container, service, port, settings, cluster, master_password=found.get("masterauth", ""))
 
 
 def _consul_flags(container: Container) -> list[str]:
@@ -288,7 +301,7 @@ def _consul(container: Container) -> Server | str:
             settings[key] = json.dumps([each.value for each in value])
         else:
             settings[key] = str(value).lower() if isinstance(value, bool) else str(value)
-    return Server(container, "consul", port, settings)
+    return Server(container, "consul", port, settings, settings.get("datacenter", "dc1"))
 
 
 READERS: dict[tuple[str, str], Callable[[Container], Server | str]] = {
