@@ -30,6 +30,8 @@ class Dialect(NamedTuple):
     """A template for a delete by primary key. A scan of the table would wait for the rows of open transactions."""
     negation: str
     """A template for "not exists". PostgreSQL would plan a join, which stale statistics can make quadratic."""
+    numbers: str
+    """A template for the operand of "in", for thousands of numbers. PostgreSQL 14 would search a list linearly."""
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -81,6 +83,7 @@ end $$""",
     insert_new="insert into {} on conflict do nothing returning 1",
     delete="delete from {0}",
     negation="{} is not true",
+    numbers="(select unnest(cast('{{{}}}' as bigint[])))",
 )
 
 MYSQL: Final = Dialect(
@@ -118,6 +121,7 @@ MYSQL: Final = Dialect(
     insert_new="insert ignore into {}",
     delete="delete {0} from {0} force index (primary)",
     negation="not {}",
+    numbers="({})",
 )
 
 DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL}

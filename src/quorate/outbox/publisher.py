@@ -1,12 +1,15 @@
 """Sends events with confluent-kafka, as the records that Debezium's outbox event router would send."""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections import deque
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.common.extras import importing
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.outbox.table import Event
 
@@ -18,7 +21,7 @@ _DEFAULTS: Final = {
     "message.timeout.ms": 30_000,
     # As Java's producer, so that a key stays in its partition when Kafka Connect replaces the relay.
     "partitioner": "murmur2_random",
-    # All keys wait while the producer finds out that a topic does not exist.
+    # The events of a missing topic occupy the window for this long.
     "topic.metadata.propagation.max.ms": 5000,
 }
 _RESERVED: Final = (
@@ -29,25 +32,26 @@ _ERRORS_OF_A_TOPIC: Final = ("TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION", "U
 _ERRORS_OF_A_RECORD: Final = (
     "INVALID_RECORD", "MSG_SIZE_TOO_LARGE", "POLICY_VIOLATION", "RECORD_LIST_TOO_LARGE", "_INVALID_ARG",
 )  # fmt: skip
-_TICK: Final = 200 * MILLISECOND
-_METADATA_TIMEOUT: Final = 5 * SECOND
+RETRY_PAUSE: Final = 1 * SECOND
+_METADATA_TIMEOUT: Final = 1 * SECOND
 
 
-class Receipt(NamedTuple):
-    """The result of publishing. An event that is in neither collection must be sent again."""
+@dataclass(slots=True)
+class _Queue:
+    """The events of one key. The other fields describe the first, which is in flight unless ``retry_at`` is set."""
 
-    published: list[Event]
-    refused: dict[Event, str]
-    problem: str
-    """The reason why other events were not published, or ""."""
+    events: deque[Event]
+    sent_at: float
+    error: Any = None
+    retry_at: float | None = None
 
 
 class Publisher:
-    """A producer for one thread. Raises UsageError if a setting is invalid."""
+    """The relay's window of events, and its producers, for one thread. Raises UsageError if a setting is invalid."""
 
-    def __init__(self, settings: Mapping[str, Any], topic_prefix: str, stopped: Callable[[], bool]) -> None:
+    def __init__(self, settings: Mapping[str, Any], topic_prefix: str) -> None:
         with importing("outbox", "the outbox's relay"):
-            from confluent_kafka import KafkaException, Producer
+            from confluent_kafka import KafkaError, KafkaException, Producer
         for name, value in settings.items():
             if name.removeprefix("topic.") in _RESERVED and not (name.endswith("acks") and value in ("all", "-1", -1)):
                 raise UsageError(f"the relay does not allow the producer's setting {name}")
@@ -57,75 +61,111 @@ class Publisher:
         if "delivery.timeout.ms" in chosen:
             del chosen["message.timeout.ms"]  # The two names are aliases.
         try:
-            self._producer = Producer(chosen)
+            self._producers = [Producer(chosen)]
         except KafkaException as error:
             raise UsageError(f"the producer's settings are invalid: {error.args[0].str()}") from None
-        self._exception, self._prefix, self._stopped = KafkaException, topic_prefix, stopped
+        self._new_unbatched_producer = partial(Producer, {**chosen, "batch.num.messages": 1})
+        self._exception, self._error, self._prefix = KafkaException, KafkaError, topic_prefix
+        self._queues: dict[tuple[str, str], _Queue] = {}
+        self._results: dict[Event, str] = {}
+        self._progress_at = 0.0
 
     def close(self) -> None:
-        """Drop the records that have not been acknowledged."""
-        self._producer.purge()
-        self._producer.flush(0)
+        self.drop_unsent()
+        for producer in self._producers:
+            producer.purge()
+            producer.flush(0)
 
-    def poll(self) -> None:
-        """Pass on the producer's log lines, and let it call the user's callbacks, such as ``oauth_cb``."""
-        self._producer.poll(0)
+    def window(self) -> list[Event]:
+        return [event for queue in self._queues.values() for event in queue.events]
 
-    def publish(self, events: Sequence[Event]) -> Receipt:
-        """Send events with different keys, and wait for their acknowledgments."""
-        errors = self._send(events)
-        refused = {}
-        for topic in {self._topic(event) for event, error in errors.items() if error.name() in _ERRORS_OF_A_TOPIC}:
-            # The producer may remember an error that an operator has since resolved.
-            try:
-                self._producer.list_topics(topic, _METADATA_TIMEOUT / SECOND)
-            except self._exception as error:
-                errors |= {event: error.args[0] for event in errors if self._topic(event) == topic}
-        for event in [event for event, error in errors.items() if _is_permanent(error)]:
-            # Kafka refuses a whole batch, so only an event that fails alone is to blame.
-            del errors[event]
-            if (again := self._send([event]).get(event)) is not None:
-                errors[event] = again
-                if not _is_permanent(again):
-                    break
-                refused[event] = f"{again.name()}: {again.str()}"
-        problems = (f"{self._topic(event)}: {error.str()}" for event, error in errors.items() if event not in refused)
-        return Receipt([event for event in events if event not in errors], refused, next(problems, ""))
+    def stalled_for(self) -> float:
+        """Return the seconds for which there have been events, and Kafka has acknowledged none."""
+        return time.monotonic() - self._progress_at if self._queues else 0.0
 
-    def _topic(self, event: Event) -> str:
-        return self._prefix + event.aggregate_type
+    def problem(self, seconds: float) -> str:
+        """Describe an event that has had a retriable error, or has waited for ``seconds``. Otherwise return ""."""
+        limit = time.monotonic() - seconds
+        for (aggregate_type, _), queue in self._queues.items():
+            if (failed := queue.error is not None and not _is_permanent(queue.error)) or queue.sent_at <= limit:
+                reason = queue.error.str() if failed else f"no result within {seconds:g} s"
+                return f"Kafka has not acknowledged an event for {self._prefix}{aggregate_type}: {reason}"
+        return ""
 
-    def _send(self, events: Sequence[Event]) -> dict[Event, Any]:
-        """Return the error of each event that was not acknowledged."""
-        from confluent_kafka import KafkaError
-
-        errors: dict[Event, Any] = dict.fromkeys(events, KafkaError(KafkaError._INTR, "the relay has stopped"))
-
-        def report(event: Event, error: Any, _: object) -> None:
-            if error is None:
-                del errors[event]
-            else:
-                errors[event] = error
-
+    def send(self, events: Iterable[Event]) -> None:
+        """Add events to the window, in order."""
+        now = time.monotonic()
+        if not self._queues:
+            self._progress_at = now
         for event in events:
-            headers: Any = [("id", event.id), ("type", event.type)]
-            try:
-                self._producer.produce(
-                    self._topic(event),
-                    event.payload,
-                    event.aggregate_id,
-                    headers=headers,
-                    on_delivery=partial(report, event),
-                )
-            except BufferError:
-                errors[event] = KafkaError(KafkaError._QUEUE_FULL)
-            except ValueError as error:
-                errors[event] = KafkaError(KafkaError._INVALID_ARG, str(error))
+            if queue := self._queues.get(key := (event.aggregate_type, event.aggregate_id)):
+                queue.events.append(event)
+            else:
+                queue = self._queues[key] = _Queue(deque([event]), now)
+                self._produce(queue, self._producers[0])
+
+    def drop_unsent(self) -> None:
+        """Keep only the events that are in flight."""
+        self._queues = {key: queue for key, queue in self._queues.items() if queue.retry_at is None}
+        for queue in self._queues.values():
+            queue.events = deque([queue.events[0]])
+
+    def flush(self, seconds: float) -> dict[Event, str]:
+        """Publish until the window is empty or the time has passed. This also runs callbacks, such as ``oauth_cb``.
+
+        Return the events that have left the window: with "" if Kafka has acknowledged them, or else with its error.
+        """
+        now = time.monotonic()
+        self._retry([queue for queue in self._queues.values() if queue.retry_at is not None and queue.retry_at <= now])
+        for producer in self._producers:
+            producer.flush(seconds / len(self._producers))
+        if self._queues:
+            time.sleep(max(now + seconds - time.monotonic(), 0))
+        results, self._results = self._results, {}
+        return results
+
+    def _retry(self, due: list[_Queue]) -> None:
+        """Send events again, in such a way that the same permanent error proves that Kafka refuses them."""
+        for name in {queue.events[0].aggregate_type for queue in due if queue.error.name() in _ERRORS_OF_A_TOPIC}:
+            try:  # The producer may remember an error that an operator has since resolved.
+                self._producers[0].list_topics(self._prefix + name, _METADATA_TIMEOUT / SECOND)
             except self._exception as error:
-                errors[event] = error.args[0]
-        while self._producer.flush(_TICK / SECOND) and not self._stopped():
-            pass
-        return dict(errors)
+                for queue in [queue for queue in due if queue.events[0].aggregate_type == name]:
+                    queue.error = error.args[0]
+        for queue in due:
+            # Kafka refuses a whole batch, so only an event that fails alone is to blame.
+            alone = queue.error.name() in _ERRORS_OF_A_RECORD
+            if alone and len(self._producers) == 1:
+                self._producers.append(self._new_unbatched_producer())
+            self._produce(queue, self._producers[alone])
+
+    def _produce(self, queue: _Queue, producer: Any) -> None:
+        event, report, queue.retry_at = queue.events[0], partial(self._report, queue), None
+        topic, headers = self._prefix + event.aggregate_type, [("id", event.id), ("type", event.type)]
+        try:
+            producer.produce(topic, event.payload, event.aggregate_id, headers=headers, on_delivery=report)
+        except BufferError:
+            report(self._error(self._error._QUEUE_FULL))
+        except ValueError as error:
+            report(self._error(self._error._INVALID_ARG, str(error)))
+        except self._exception as error:
+            report(error.args[0])
+
+    def _report(self, queue: _Queue, error: Any, _: object = None) -> None:
+        now, event = time.monotonic(), queue.events[0]
+        if error is None:
+            self._results[queue.events.popleft()] = ""
+            self._progress_at, queue.sent_at, queue.error = now, now, None
+        elif _is_permanent(error) and queue.error is not None and queue.error.code() == error.code():
+            self._results[event] = f"{error.name()}: {error.str()}"
+            queue.events.clear()
+        else:
+            queue.error, queue.retry_at = error, now if _is_permanent(error) else now + RETRY_PAUSE / SECOND
+            return
+        if queue.events:
+            self._produce(queue, self._producers[0])
+        else:
+            del self._queues[event.aggregate_type, event.aggregate_id]
 
 
 def _is_permanent(error: Any) -> bool:

@@ -5,11 +5,11 @@ Two rules give all guarantees, however many relays run and whenever one of them 
 1. An event is deleted only after Kafka has acknowledged it.
 2. A relay sends an event only after Kafka has acknowledged all earlier events of that key that it has read.
 
-So no event is lost, and the first copies of a key's events are in order. The lease only makes duplicates rare.
+So no event is lost, and the first copies of a key's events are in order. The lease only makes duplicates rare. The
+events that a relay has read and Kafka has not acknowledged form its window. Only a full window holds up all keys.
 """
 
 import logging
-import math
 import os
 import socket
 import threading
@@ -23,20 +23,22 @@ from uuid import uuid4
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.outbox.events import TOPIC_PART
-from quorate.outbox.publisher import Publisher
+from quorate.outbox.publisher import RETRY_PAUSE, Publisher
 from quorate.outbox.table import BATCH_EVENTS, DatabaseError, Event, Table, parse_url
 
 log = logging.getLogger(__name__)
 
 TOPIC_PREFIX: Final = "outbox.event."
 """The default of Debezium's event router."""
+_WINDOW_EVENTS: Final = 10_000
+_WINDOW_BYTES: Final = 32 << 20
+"""The default of ``buffer.memory`` in Java's producer."""
 _LEASE: Final = 5 * SECOND
-_RETRY_PAUSE: Final = 1 * SECOND
-_STALL: Final = 60 * SECOND
 _STOP_TIMEOUT: Final = 10 * SECOND
 _SHORTEST_POLL: Final = 2 * MILLISECOND
+_LONGEST_FLUSH: Final = 200 * MILLISECOND
 _LINGER: Final = 10 * MILLISECOND
-"""The pause between rounds while events keep arriving. A round costs the database much more than an event does."""
+"""The pause between queries while events keep arriving. A statement costs the database much more than an event does."""
 
 
 class Relay:
@@ -71,18 +73,15 @@ class Relay:
         self._database = parse_url(database)
         self._stopping = threading.Event()
         settings = {"bootstrap.servers": kafka} if isinstance(kafka, str) else dict(kafka)
-        self._new_publisher = partial(Publisher, settings, topic_prefix, self._stopping.is_set)
+        self._new_publisher = partial(Publisher, settings, topic_prefix)
         self._poll_interval = poll_interval
         self._running: ExitStack | None = None
         self._name, self._renew_at = "", 0.0
-        self._error, self._database_failed, self._active_at = "", False, math.inf
+        self._error, self._database_failed = "", False
 
     @property
     def error(self) -> str:
-        """The reason why the last attempt to publish has failed or has stalled for a minute, or ""."""
-        stalled = time.monotonic() - self._active_at > self._poll_interval + _STALL / SECOND
-        if stalled and not (self._error or self._stopping.is_set()):
-            return "the database or Kafka has not responded for a minute"
+        """The reason why the relay cannot publish, or why an event has waited for Kafka for five seconds, or ""."""
         return self._error
 
     def __enter__(self) -> Self:
@@ -117,7 +116,7 @@ class Relay:
 
     def _run(self, publisher: Publisher | None, stop: socket.socket) -> None:
         with stop:
-            while publisher or not self._stopping.wait(_RETRY_PAUSE / SECOND):
+            while publisher or not self._stopping.wait(RETRY_PAUSE / SECOND):
                 try:
                     # An error can leave the producer or the connection unusable, so both are replaced.
                     with closing(publisher or self._new_publisher()) as current:
@@ -125,79 +124,77 @@ class Relay:
                         with closing(Table(self._database)) as table:
                             self._relay(table, current, stop.fileno())
                 except Exception as error:
-                    if self._stopping.is_set():
-                        break
-                    if str(error) != self._error:
-                        log.error("cannot publish events: %s", error, exc_info=not isinstance(error, QuorateError))
-                    self._error, self._database_failed = str(error) or repr(error), isinstance(error, DatabaseError)
+                    if not self._stopping.is_set():
+                        self._set_error(str(error) or repr(error), error)
 
     def _relay(self, table: Table, publisher: Publisher, stop: int) -> None:
-        """Publish until the relay is stopped. Raises QuorateError."""
-        idle_since, busy = time.monotonic(), False
+        """Publish until the relay is stopped. Raises DatabaseError, or KafkaException if the producer is unusable."""
+        read_at, busy = time.monotonic(), False
         try:
             while not self._stopping.is_set():
-                self._active_at = time.monotonic()
-                events = table.oldest()
-                if not events:
-                    self._recovered()
-                    publisher.poll()
+                window = publisher.window()
+                full = len(window) + BATCH_EVENTS > _WINDOW_EVENTS or sum(one.size for one in window) >= _WINDOW_BYTES
+                events = [] if full else table.oldest(window)
+                backoff = 0.0 if events else (time.monotonic() - read_at) / 4
+                if not (events or window):
+                    self._set_error("")
+                    publisher.flush(0)
                     if table.asleep:
                         table.wait(self._poll_interval, stop)
                     elif not table.fall_asleep():
-                        pause = max((time.monotonic() - idle_since) / 4, _SHORTEST_POLL / SECOND)
-                        table.wait(min(pause, self._poll_interval), stop)
+                        table.wait(min(max(backoff, _SHORTEST_POLL / SECOND), self._poll_interval), stop)
                     busy = False
                     continue
                 if busy:
                     table.stay_awake()
-                if self._holds_lease(table):
-                    self._publish(table, publisher, events)
-                    if busy and len(events) < BATCH_EVENTS:
+                # The lease ends five seconds after Kafka's last acknowledgment, since another relay may reach Kafka.
+                lease = _LEASE / SECOND - publisher.stalled_for()
+                if self._holds_lease(table, lease):
+                    # A query reads past the whole window, so a larger window makes the queries rarer.
+                    longest, share = _LONGEST_FLUSH / SECOND, len(window) / _WINDOW_EVENTS
+                    seconds = min(max(_LINGER / SECOND, backoff, longest * share), longest)
+                    self._publish(table, publisher, events, seconds)
+                    if busy and len(events) < BATCH_EVENTS and not publisher.stalled_for():
                         self._stopping.wait(_LINGER / SECOND)
-                elif table.take_lease(self._name, _LEASE / SECOND):
-                    log.debug("%s has taken the lease", self._name)  # It reads again, without the other's events.
                 else:
-                    if self._database_failed:  # A standby cannot tell whether Kafka works again.
-                        self._recovered()
-                    table.stay_awake()
-                    publisher.poll()
-                    self._stopping.wait(min(self._poll_interval, _RETRY_PAUSE / SECOND))
-                idle_since, busy = time.monotonic(), True
+                    publisher.drop_unsent()
+                    self._publish(table, publisher, [], 0)
+                    # With a new lease, it reads again, without the events that the last holder has published.
+                    if lease <= 0 or not table.take_lease(self._name, lease):
+                        if self._database_failed:  # A standby cannot tell whether Kafka works again.
+                            self._set_error("")
+                        table.stay_awake()
+                        self._stopping.wait(min(self._poll_interval, RETRY_PAUSE / SECOND))
+                read_at, busy = time.monotonic() if events else read_at, True
+            publisher.drop_unsent()
+            self._publish(table, publisher, [], _LONGEST_FLUSH / SECOND)
         finally:
-            # Another relay may be able to reach Kafka.
             self._renew_at = 0.0
             with suppress(DatabaseError):
                 table.renew_lease(self._name, 0)
 
-    def _holds_lease(self, table: Table) -> bool:
+    def _holds_lease(self, table: Table, seconds: float) -> bool:
         """Return whether no other relay has taken the lease, as far as a process that can freeze is able to tell."""
-        now = self._active_at = time.monotonic()
-        if now >= self._renew_at and table.renew_lease(self._name, _LEASE / SECOND):
-            self._renew_at = now + _LEASE / SECOND / 2
-        return now < self._renew_at
+        if (now := time.monotonic()) >= self._renew_at:
+            if not table.renew_lease(self._name, seconds):
+                return False
+            self._renew_at = now + seconds / 2
+        return True
 
-    def _publish(self, table: Table, publisher: Publisher, events: Sequence[Event]) -> None:
-        """Send the first event of each key, then the second, and so on. Raises QuorateError."""
-        queues: dict[tuple[str, str], list[Event]] = {}
-        for event in reversed(events):
-            queues.setdefault((event.aggregate_type, event.aggregate_id), []).append(event)
-        published: list[Event] = []
-        problem = ""
-        while queues and not (problem or self._stopping.is_set()) and self._holds_lease(table):
-            receipt = publisher.publish(sorted(queue.pop() for queue in queues.values()))
-            published += receipt.published
-            problem = receipt.problem
-            for event, error in receipt.refused.items():
+    def _publish(self, table: Table, publisher: Publisher, events: Sequence[Event], seconds: float) -> None:
+        publisher.send(events)
+        results = publisher.flush(seconds)
+        table.delete([event for event, error in results.items() if not error])
+        for event, error in results.items():
+            if error:
                 table.refuse(event, error)
-                del queues[event.aggregate_type, event.aggregate_id]
                 log.error("Kafka has refused the event %s: %s; see `quorate outbox status`", event.id, error)
-            queues = {key: queue for key, queue in queues.items() if queue}
-        table.delete(published)
-        if problem:
-            raise QuorateError(f"Kafka has not acknowledged an event for {problem}")
-        self._recovered()
+        if (problem := publisher.problem(_LEASE / SECOND)) or results:
+            self._set_error(problem)
 
-    def _recovered(self) -> None:
-        if self._error:
+    def _set_error(self, text: str, cause: Exception | None = None) -> None:
+        if text and text != self._error:
+            log.error("cannot publish events: %s", text, exc_info=None if isinstance(cause, QuorateError) else cause)
+        elif self._error and not text:
             log.info("the relay works again")
-            self._error = ""
+        self._error, self._database_failed = text, isinstance(cause, DatabaseError)

@@ -5,7 +5,8 @@ Each statement commits by itself, so a frozen process holds no row lock.
 
 import re
 import selectors
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
@@ -19,15 +20,14 @@ from quorate.outbox.dialects import CHANNEL, LOCK_CLASS, MYSQL, POSTGRESQL, Dial
 BATCH_EVENTS: Final = 500
 _BATCH_BYTES: Final = 8 << 20
 _SMALL_PAYLOAD: Final = _BATCH_BYTES // BATCH_EVENTS
+_SERVER_TIMEOUT: Final = 25 * SECOND
+"""It is shorter than the client's, so that a server that works names the cause."""
 _TIMEOUT: Final = 30 * SECOND
 _LIBPQ_DEFAULTS: Final = {
     "client_encoding": "utf8",
     "connect_timeout": 10,
     "fallback_application_name": "quorate outbox",
-    "keepalives_idle": _TIMEOUT // SECOND,
-    "keepalives_interval": 5,
     "target_session_attrs": "read-write",
-    "tcp_user_timeout": _TIMEOUT // MILLISECOND,
 }
 _MYSQL_OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket")
 _SLEEP_LOCK: Final = f"{LOCK_CLASS}, 'quorate_outbox'::regclass::oid::integer"
@@ -51,6 +51,7 @@ class Event(NamedTuple):
     aggregate_id: str
     type: str
     payload: str | None
+    size: int
 
 
 class Database(NamedTuple):
@@ -92,10 +93,12 @@ def _mysql(url: str) -> Database:
         port = parts.port or 3306
     except ValueError:
         raise UsageError("the database's URL is invalid, expected mysql://user:password@host/database") from None
-    options: dict[str, Any] = dict(parse_qsl(parts.query))
+    options: dict[str, Any] = dict(parse_qsl(parts.query, keep_blank_values=True))
     if unknown := sorted(set(options) - set(_MYSQL_OPTIONS)):
         raise UsageError(f"the database's URL has the option {unknown[0]}, expected {', '.join(_MYSQL_OPTIONS)}")
-    if "ssl_ca" in options:
+    if tls := {name for name in options if name.startswith("ssl_")}:
+        if not options.get("ssl_ca") or ("ssl_key" in tls and not options.get("ssl_cert")):
+            raise UsageError("the database's URL has incomplete TLS options, expected ssl_ca, and ssl_cert for ssl_key")
         options |= {"ssl_verify_cert": True, "ssl_verify_identity": True}
     connect = partial(
         pymysql.connect,
@@ -120,6 +123,17 @@ def _decoded(value: object) -> object:
     return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
+def _with_deadline(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+    """Limit an operation of psycopg, which resumes it ten times a second. TCP cannot detect a frozen server."""
+    deadline, ready = time.monotonic() + _TIMEOUT / SECOND, None
+    try:
+        while time.monotonic() < deadline:
+            ready = yield steps.send(ready)
+    except StopIteration as end:
+        return end.value
+    raise TimeoutError(f"no response within {_TIMEOUT / SECOND:g} s")
+
+
 class Table:
     """An open connection, for one thread. The constructor and all methods except ``close`` raise DatabaseError."""
 
@@ -128,11 +142,16 @@ class Table:
         self._listening = self._notified = self._asleep = False
         with self._translating():
             self._connection = database.connect()
+        if self.dialect is POSTGRESQL:
+            wait = self._connection.wait
+            self._connection.wait = lambda steps, *rest, **named: wait(_with_deadline(steps), *rest, **named)
         if self._owns_session:
             # Serializable reads of the outbox would cause serialization failures in the application.
             self.execute("set default_transaction_isolation = 'read committed'")
             # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
-            self.execute(f"set tcp_user_timeout = {_TIMEOUT // MILLISECOND}")
+            self.execute(f"set tcp_user_timeout = {_SERVER_TIMEOUT // MILLISECOND}")
+            # A backend that waits for a lock does not notice that its client has left.
+            self.execute(f"set statement_timeout = {_SERVER_TIMEOUT // MILLISECOND}")
 
     def close(self) -> None:
         self._connection.close()
@@ -162,16 +181,17 @@ class Table:
 
     # ---- Events
 
-    def oldest(self) -> list[Event]:
-        """Return the committed events with the lowest sequence numbers, except those of a key with a refused event.
+    def oldest(self, held: Sequence[Event] = ()) -> list[Event]:
+        """Return the committed events with the lowest sequence numbers, except ``held`` and those of blocked keys.
 
         There is no position to resume from, because a transaction can commit a lower number at any time.
         """
+        numbers = self.dialect.numbers.format(",".join([str(event.sequence_number) for event in held]))
         rows = self.query(
             "select sequence_number, id, aggregatetype, aggregateid, type, octet_length(payload), "
             f"case when octet_length(payload) <= {_SMALL_PAYLOAD} then payload end "
-            f"from quorate_outbox e where {self.dialect.negation.format(BLOCKED)} "
-            f"order by sequence_number limit {BATCH_EVENTS}"
+            f"from quorate_outbox e where {f'sequence_number not in {numbers} and' if held else ''} "
+            f"{self.dialect.negation.format(BLOCKED)} order by sequence_number limit {BATCH_EVENTS}"
         )
         events, total = [], 0
         for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
@@ -180,8 +200,8 @@ class Table:
                 if not (found := self.query(sql, number, str(event_id))):
                     continue  # Another relay has published it.
                 payload = found[0][0]
-            events.append(Event(number, str(event_id), aggregate_type, aggregate_id, event_type, payload))
-            if (total := total + (size or 0)) >= _BATCH_BYTES:
+            events.append(Event(number, str(event_id), aggregate_type, aggregate_id, event_type, payload, size or 0))
+            if (total := total + events[-1].size) >= _BATCH_BYTES:
                 break
         return events
 

@@ -182,7 +182,7 @@ USES = {
     "mariadb": "from quorate.transactions.databases import MariaDB; MariaDB('stock', database='shop')",
     "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
-    "outbox": "from quorate.outbox.publisher import Publisher; Publisher({}, '', bool)",
+    "outbox": "from quorate.outbox.publisher import Publisher; Publisher({}, '')",
     "postgres": "from quorate.transactions.databases import Postgres; Postgres('orders', 'dbname=shop')",
     "sqlalchemy": "import quorate.transactions.sqlalchemy",
     "tls": "from quorate.runtime.tls.keystore import _read_pkcs12; _read_pkcs12(b'', '', 'keys.p12')",

@@ -13,9 +13,9 @@ _oldest = Table.oldest
 def cursor() -> None:
     """The relays share the last sequence number that they have published, and skip all events up to it."""
 
-    def oldest(table: Table) -> list[Event]:
+    def oldest(table: Table, held: Sequence[Event]) -> list[Event]:
         table.execute("delete from quorate_outbox where sequence_number <= (select max(number) from published)")
-        return _oldest(table)
+        return _oldest(table, held)
 
     def delete(table: Table, events: Sequence[Event]) -> None:
         if events:
@@ -28,15 +28,15 @@ def early_delete() -> None:
     """The relay that has the lease deletes a batch before Kafka has acknowledged it."""
     real = Relay._publish
 
-    def publish(relay: Relay, table: Table, publisher: Publisher, events: Sequence[Event]) -> None:
+    def publish(relay: Relay, table: Table, publisher: Publisher, events: Sequence[Event], seconds: float) -> None:
         table.delete(events)
-        real(relay, table, publisher, events)
+        real(relay, table, publisher, events, seconds)
 
     patch.object(Relay, "_publish", publish).start()
 
 
 def newest_first() -> None:
-    patch.object(Table, "oldest", lambda table: _oldest(table)[::-1]).start()
+    patch.object(Table, "oldest", lambda table, held: _oldest(table, held)[::-1]).start()
 
 
 def no_inbox() -> None:

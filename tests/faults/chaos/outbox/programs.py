@@ -27,14 +27,14 @@ from tests.faults.chaos.outbox.bugs import BUGS
 
 from quorate import outbox
 from quorate.cli.main import main as quorate
-from quorate.common.time_units import SECOND
-from quorate.outbox.publisher import Publisher, Receipt
+from quorate.outbox.publisher import Publisher
 from quorate.outbox.table import Event
 
 ACCOUNTS = 20
 """The tellers use the accounts from 1 on. The test itself uses account 0."""
 TOPIC = "outbox.event.account"
 GROUP = "statements"
+SESSION_TIMEOUT_MS = 1000
 BEFORE_SENDING, BEFORE_DELETING = TRAPS = ("before-sending", "before-deleting")
 """File names. The first relay that gets to that point with a batch renames the file to its PID, and freezes."""
 
@@ -45,8 +45,6 @@ class Task(NamedTuple):
     """The arguments of the driver's ``connect``."""
     kafka: str
     folder: str
-    lease: float
-    """The seconds of a relay's lease, and of a consumer's session."""
     bug: str
 
     def connect(self) -> Any:
@@ -113,7 +111,7 @@ def consumer(task: Task) -> None:
             "enable.auto.offset.store": False,
             "auto.commit.interval.ms": 500,
             "heartbeat.interval.ms": 300,
-            "session.timeout.ms": int(task.lease * 1000),
+            "session.timeout.ms": SESSION_TIMEOUT_MS,
             "reconnect.backoff.max.ms": 500,
         }
     )
@@ -137,21 +135,24 @@ def consumer(task: Task) -> None:
 
 def set_traps(folder: Path) -> None:
     """Let the test freeze a relay at the two worst moments, which a signal from outside would rarely hit."""
-    real = Publisher.publish
+    real_send, real_flush = Publisher.send, Publisher.flush
 
     def freeze(trap: str) -> None:
         with suppress(FileNotFoundError):
             (folder / trap).rename(folder / str(os.getpid()))
             signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
 
-    def publish(self: Publisher, events: Sequence[Event]) -> Receipt:
-        freeze(BEFORE_SENDING)
-        receipt = real(self, events)
-        if receipt.published:
-            freeze(BEFORE_DELETING)
-        return receipt
+    def send(self: Publisher, events: Sequence[Event]) -> None:
+        if events:
+            freeze(BEFORE_SENDING)
+        real_send(self, events)
 
-    patch.object(Publisher, "publish", publish).start()
+    def flush(self: Publisher, seconds: float) -> dict[Event, str]:
+        if results := real_flush(self, seconds):
+            freeze(BEFORE_DELETING)
+        return results
+
+    patch.multiple(Publisher, send=send, flush=flush).start()
 
 
 def crash(failure: threading.ExceptHookArgs) -> None:
@@ -162,7 +163,6 @@ def crash(failure: threading.ExceptHookArgs) -> None:
 def main(role: str, task: Task) -> None:
     logging.basicConfig(format="%(asctime)s %(name)s %(message)s")
     threading.excepthook = crash
-    patch("quorate.outbox.relay._LEASE", int(task.lease * SECOND)).start()
     set_traps(Path(task.folder))
     if task.bug:
         BUGS[task.bug]()

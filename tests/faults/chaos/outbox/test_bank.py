@@ -19,6 +19,7 @@ from typing import Any
 
 import psutil
 import pytest
+from confluent_kafka.admin import AdminClient
 from tests.faults.chaos.outbox import programs
 from tests.faults.chaos.outbox.programs import ACCOUNTS, BEFORE_DELETING, BEFORE_SENDING, GROUP, TOPIC, TRAPS, book, sql
 from tests.support import soaking
@@ -31,7 +32,6 @@ from quorate.common.time_units import SECOND
 from quorate.outbox.relay import _LEASE
 from quorate.testing import Kafka, KafkaService, Member
 
-SHORT_LEASE_S = 1.0
 TIMEOUT_S = 180.0
 PROGRESS = 10
 """The number of entries that must reach the statements after a fault."""
@@ -74,12 +74,32 @@ class Bank:
         with closing(self.task.connect()) as connection:
             wait_until(is_true, TIMEOUT_S, condition)
 
+    def last_entry(self) -> int:
+        return int(self.query("select coalesce(max(number), 0) from ledger")[0][0])
+
     def make_progress(self) -> None:
         """Wait until transfers that begin after this call have reached the statements."""
-        ((last,),) = self.query("select coalesce(max(number), 0) from ledger")
+        last = self.last_entry()
         self.wait_for(f"count(*) >= {PROGRESS} from ledger join statements using (entry) where ledger.number > {last}")
 
+    def wait_for_one_consumer(self) -> None:
+        admin = AdminClient({"bootstrap.servers": self.kafka.hosts})
+
+        def members() -> int:
+            return len(admin.describe_consumer_groups([GROUP], request_timeout=TIMEOUT_S)[GROUP].result().members)
+
+        wait_until(lambda: members() <= 1, TIMEOUT_S, "the group removes the frozen consumer")
+
+    def unread_requests(self) -> int:
+        """Return the number of connections on which the database has not read all that it has received."""
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        return sum(row[1].endswith(f":{self.database.port:04X}") and not row[4].endswith(":00000000") for row in rows)
+
     # ---- Faults
+
+    def end_lease(self) -> None:
+        """Let another relay take over at once. No guarantee depends on the lease."""
+        self.query("update quorate_outbox_lease set expires_at = '2000-01-01'")
 
     @contextmanager
     def killed(self, target: Target) -> Iterator[None]:
@@ -170,20 +190,20 @@ def compare(name: str, found: Sequence[Entry], ledger: Sequence[Entry]) -> None:
 
 
 @contextmanager
-def running_bank(kind: str, folder: Path, lease: float, bug: str = "") -> Iterator[Bank]:
+def running_bank(kind: str, folder: Path, bug: str = "") -> Iterator[Bank]:
     if reason := why_no_postgres() if kind == "postgresql" else why_no_mariadb():
         pytest.skip(reason)
     with ExitStack() as stack:
         database = Postgres(folder / kind) if kind == "postgresql" else xa_server(folder / kind)
         stack.enter_context(database)
-        brokers = Kafka(3, config={"group.min.session.timeout.ms": 1000})
+        brokers = Kafka(3, config={"group.min.session.timeout.ms": programs.SESSION_TIMEOUT_MS})
         kafka = stack.enter_context(running_cluster(kafka=brokers)).kafka
         kafka.create_topic(TOPIC, 3, 3)
         if isinstance(database, Postgres):
             parameters: dict[str, Any] = {"conninfo": database.conninfo}
         else:
             parameters = {**database.parameters, "ssl_disabled": True}
-        bank = Bank(programs.Task(database.url, parameters, kafka.hosts, str(folder), lease, bug), database, kafka)
+        bank = Bank(programs.Task(database.url, parameters, kafka.hosts, str(folder), bug), database, kafka)
         columns = "(number serial primary key, account int, entry char(32), amount int)"
         bank.query(
             *outbox.ddl(kind),
@@ -210,19 +230,25 @@ def one_of_each_fault(bank: Bank) -> None:
 
     # A relay sends its batch after another one has taken the lease, and has published later events.
     with bank.frozen(bank.trap_relay(BEFORE_SENDING)):
+        bank.end_lease()
         bank.make_progress()
     for trap in TRAPS:
         with bank.killed(bank.trap_relay(trap)):
+            bank.end_lease()
             bank.make_progress()
 
-    # A frozen consumer may hold a lock that the other one needs, so there need not be any progress meanwhile.
-    with bank.frozen(bank.consumers[0]), bank.frozen(bank.tellers[0]), bank.frozen(bank.kafka.leader_of(TOPIC, 0)):
-        time.sleep(2 * bank.task.lease)
+    # A frozen consumer may hold a lock that the other one needs, so the statements need not grow meanwhile.
+    with bank.frozen(bank.consumers[0]), bank.frozen(bank.tellers[0]):
+        bank.end_lease()
+        bank.wait_for_one_consumer()
+        with bank.frozen(bank.kafka.leader_of(TOPIC, 0)):
+            bank.wait_for(f"count(*) >= {PROGRESS} from ledger where number > {bank.last_entry()}")
     bank.make_progress()
     with bank.killed(bank.consumers[1]), bank.killed(bank.tellers[1]), bank.killed(bank.kafka.leader_of(TOPIC, 1)):
+        bank.end_lease()
         bank.make_progress()
     with bank.frozen(bank.database):
-        time.sleep(1.2 * bank.task.lease)
+        wait_until(lambda: bank.unread_requests() >= 3, TIMEOUT_S, "the programs wait for the database")
     with bank.frozen(bank.trap_relay(BEFORE_DELETING)), bank.killed(bank.database):
         pass
     bank.make_progress()
@@ -231,7 +257,7 @@ def one_of_each_fault(bank: Bank) -> None:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kind", ["postgresql", pytest.param("mariadb", marks=pytest.mark.soak)])
 def test_each_transfer_takes_effect_once_and_in_order(kind: str, tmp_path: Path, report: list[str]) -> None:
-    with running_bank(kind, tmp_path, SHORT_LEASE_S) as bank:
+    with running_bank(kind, tmp_path) as bank:
         one_of_each_fault(bank)
         report.append(bank.check())
         assert bank.duplicates
@@ -244,7 +270,7 @@ def test_each_transfer_takes_effect_once_and_in_order(kind: str, tmp_path: Path,
     [("cursor", "lost"), ("early_delete", "lost"), ("newest_first", "out of order"), ("no_inbox", "repeated")],
 )
 def test_a_planted_bug_is_detected(bug: str, failure: str, tmp_path: Path) -> None:
-    with running_bank("postgresql", tmp_path, SHORT_LEASE_S, bug) as bank:
+    with running_bank("postgresql", tmp_path, bug) as bank:
         one_of_each_fault(bank)
         with pytest.raises(AssertionError, match=f"the statements: .* {failure}"):
             bank.check()
@@ -258,7 +284,7 @@ def test_random_faults(kind: str, tmp_path: Path, report: list[str]) -> None:
     seed = soaking.seed("QUORATE_CHAOS_SEED")
     report.append(f"QUORATE_CHAOS_SEED={seed}")
     chance, faults = random.Random(seed), 0
-    with running_bank(kind, tmp_path, _LEASE / SECOND) as bank:
+    with running_bank(kind, tmp_path) as bank:
         end = time.monotonic() + soaking.seconds(float(os.environ.get("QUORATE_CHAOS_SECONDS", "60")))
         while time.monotonic() < end:
             candidates: list[Target] = [*bank.programs, bank.database, bank.database, *bank.kafka.members]
@@ -270,6 +296,6 @@ def test_random_faults(kind: str, tmp_path: Path, report: list[str]) -> None:
                     stack.enter_context(chance.choice([bank.killed, bank.frozen])(target))
                     faults += 1
                     time.sleep(chance.uniform(0, 0.3))
-                time.sleep(chance.choice([0, 0.2, 1.5]) * bank.task.lease)
+                time.sleep(chance.choice([0, 0.2, 1.5]) * _LEASE / SECOND)
             bank.make_progress()
         report.append(f"{faults} faults, {bank.check()}")

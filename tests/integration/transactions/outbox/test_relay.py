@@ -3,12 +3,14 @@
 import asyncio
 import json
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID, uuid4
 
 import aiokafka
@@ -25,8 +27,10 @@ from tests.support.outboxes import Database
 from tests.support.processes import ServerProcess, free_ports
 
 from quorate import outbox
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Inbox, Relay
+from quorate.outbox.publisher import Publisher
 from quorate.testing import Kafka, KafkaService
 
 PREFIX = "outbox.event."
@@ -132,6 +136,18 @@ def test_stop_interrupts_the_wait_for_kafka(postgres: Database) -> None:
         relay.start()
 
 
+def test_stop_deletes_the_events_in_flight(postgres: Database, kafka: KafkaService, order: str) -> None:
+    """Otherwise each deployment would cause duplicates."""
+    postgres.add(order, (1, "a"))
+    with (
+        patch("quorate.outbox.relay._LONGEST_FLUSH", 10 * SECOND),
+        kafka.faults.delay_response("Produce", 200, topic=PREFIX + order) as rule,
+        relay_of(postgres, kafka),
+    ):
+        rule.wait()
+    assert postgres.payloads() == []
+
+
 def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "a"))
     postgres.run("insert into quorate_outbox_lease values (1, 'frozen', 'infinity')")
@@ -144,7 +160,118 @@ def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, or
     assert first_copies(kafka, order) == ["a"]
 
 
+def test_steady_events_cost_one_delete_in_ten_milliseconds(postgres: Database, kafka: KafkaService, order: str) -> None:
+    """Each delete adds an event. A slow machine can only lower the rate of statements."""
+    postgres.add(order, (1, "a"))
+    postgres.run(
+        "create function refill() returns trigger language plpgsql as $$ begin "
+        "insert into quorate_outbox (id, aggregatetype, aggregateid, type) "
+        f"values (gen_random_uuid(), '{order}', '1', 'changed'); return null; end $$",
+        "create trigger refill after delete on quorate_outbox execute function refill()",
+    )
+
+    def deletes() -> int:
+        return int(postgres.run("select sequence_number - 1 from quorate_outbox")[0])
+
+    try:
+        with relay_of(postgres, kafka):
+            until(deletes, "the relay has connected")
+            started, first = time.monotonic(), deletes()
+            until(lambda: deletes() >= first + 30, "the relay goes on", pause=0.05)
+            assert deletes() - first <= (time.monotonic() - started) / 0.010 + 2
+    finally:
+        postgres.run("drop function refill cascade")
+
+
 # ---- Failures
+
+
+def test_unavailable_partition_holds_up_only_its_keys(database: Database, kafka: KafkaService) -> None:
+    """More events wait than one query reads. The keys 1 and 0 belong to the partitions 1 and 0."""
+    order, waiting = uuid4().hex, [str(number) for number in range(6)]
+    kafka.create_topic(PREFIX + order, 2)
+    database.add(order, *[(1, payload) for payload in waiting], (0, "a"), (0, "b"))
+    settings = {"message.timeout.ms": 0, "retry.backoff.max.ms": 100}
+    with (
+        patch("quorate.outbox.table.BATCH_EVENTS", 4),
+        kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic=PREFIX + order, partition=1, times=0) as rule,
+        relay_of(database, kafka, settings),
+    ):
+        rule.wait()
+        database.add(order, (0, "c"))
+        until(lambda: database.payloads() == waiting, "the other key is published")
+        rule.remove()
+        drain(database)
+    assert sorted(first_copies(kafka, order), key=str.isdigit) == [*"abc", *waiting]
+
+
+def test_pending_topic_is_reported_and_holds_up_no_other(postgres: Database, kafka: KafkaService, order: str) -> None:
+    postgres.add("pending", (1, "waits"))
+    settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
+    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), relay_of(postgres, kafka, settings) as relay:
+        until(lambda: f"an event for {PREFIX}pending" in relay.error, "the relay reports the topic")
+        postgres.add(order, (1, "a"), (1, "b"))
+        until(lambda: postgres.payloads() == ["waits"], "the other topic is published")
+        assert f"{PREFIX}pending" in relay.error
+
+
+@pytest.mark.parametrize(("limit", "value"), [("_WINDOW_EVENTS", 2), ("_WINDOW_BYTES", 10)])
+def test_full_window_stops_the_reading(
+    limit: str, value: int, postgres: Database, kafka: KafkaService, order: str
+) -> None:
+    postgres.add(order, (1, "first"), (1, "again"), (2, "not read"))
+    with (
+        patch("quorate.outbox.table.BATCH_EVENTS", 1),
+        patch.multiple("quorate.outbox.relay", _LEASE=300 * MILLISECOND, BATCH_EVENTS=1),
+        patch(f"quorate.outbox.relay.{limit}", value),
+        patch.object(Publisher, "send", autospec=True, side_effect=Publisher.send) as send,
+        kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic=PREFIX + order, times=0) as rule,
+        relay_of(postgres, kafka, {"retry.backoff.max.ms": 100}) as relay,
+    ):
+        until(lambda: rule.fired > 2 and relay.error, "the relay reports the wait")
+        assert "not read" not in [event.payload for call in send.call_args_list for event in call.args[1]]
+        rule.remove()
+        drain(postgres)
+        until(lambda: not relay.error, "the relay has recovered")
+    assert first_copies(kafka, order) == ["first", "again", "not read"]
+
+
+def test_relay_that_cannot_reach_kafka_gives_up_the_lease(postgres: Database, kafka: KafkaService, order: str) -> None:
+    postgres.add(order, (1, "a"), (1, "b"))
+    nowhere = {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 0}
+    with (
+        patch.multiple("quorate.outbox.relay", _LEASE=500 * MILLISECOND, _LONGEST_FLUSH=10 * MILLISECOND),
+        relay_of(postgres, kafka, nowhere),
+    ):
+        until(lambda: postgres.run("select 1 from quorate_outbox_lease"), "the first relay has taken the lease")
+        with relay_of(postgres, kafka):
+            drain(postgres)
+    assert first_copies(kafka, order) == ["a", "b"]
+
+
+def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kafka: KafkaService, order: str) -> None:
+    postgres.add(order, (1, "sent"), (1, "read"))
+    with (
+        patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND),
+        kafka.faults.delay_response("Produce", 60_000, topic=PREFIX + order) as rule,
+        patch.object(Publisher, "drop_unsent", autospec=True, side_effect=Publisher.drop_unsent) as dropped,
+        relay_of(postgres, kafka),
+    ):
+        rule.wait()
+        postgres.run("update quorate_outbox_lease set holder = 'other', expires_at = 'infinity'")
+        dropped.reset_mock()
+        until(lambda: dropped.called, "the relay has noticed that")
+        rule.remove()
+        until(lambda: "sent" not in postgres.payloads(), "the relay has deleted the event that was in flight")
+    assert (first_copies(kafka, order), postgres.payloads()) == (["sent"], ["read"])
+
+
+@pytest.mark.slow
+def test_producer_is_replaced_after_a_fatal_error(postgres: Database, kafka: KafkaService, order: str) -> None:
+    postgres.add(order, (1, "first"), (1, "second"))
+    with kafka.faults.error("Produce", "CLUSTER_AUTHORIZATION_FAILED", topic=PREFIX + order), relay_of(postgres, kafka):
+        drain(postgres)
+    assert (first_copies(kafka, order), postgres.payloads()) == (["first", "second"], [])
 
 
 def test_failed_event_is_kept_and_holds_back_its_key(postgres: Database, kafka: KafkaService, order: str) -> None:
@@ -189,16 +316,25 @@ def test_relay_reconnects_to_the_database(database: Database, kafka: KafkaServic
     assert first_copies(kafka, order) == ["before", "during"]
 
 
-def test_relay_reports_a_database_that_does_not_respond(
-    postgres: Database, kafka: KafkaService, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with relay_of(postgres, kafka) as relay, postgres.connect() as migration:
-        migration.execute("lock table quorate_outbox")
-        with monkeypatch.context() as patch:
-            patch.setattr("quorate.outbox.relay._STALL", 0)
-            until(lambda: "has not responded" in relay.error, "the relay reports the wait")
-        migration.rollback()
-        until(lambda: not relay.error, "the relay has recovered")
+@pytest.mark.slow
+def test_relay_leaves_a_frozen_backend(postgres: Database, kafka: KafkaService, order: str) -> None:
+    """The kernel still acknowledges each packet, so no timeout of TCP ends the wait."""
+    asleep = (
+        "select pid from pg_locks join pg_stat_activity using (pid) "
+        "where locktype = 'advisory' and state = 'idle' and query like 'select sequence_number%'"
+    )
+    with Relay(postgres.url, kafka.hosts) as relay:
+        until(lambda: postgres.run(asleep), "the relay sleeps")
+        backend = psutil.Process(postgres.run("select pid from pg_locks where locktype = 'advisory'")[0])
+        try:
+            with patch("quorate.outbox.table._TIMEOUT", 200 * MILLISECOND):
+                backend.suspend()
+                until(lambda: "no response within 0.2 s" in relay.error, "the relay reports the wait")
+            postgres.add(order, (1, "a"))
+            drain(postgres)
+            until(lambda: not relay.error, "the relay has recovered")
+        finally:
+            backend.resume()
 
 
 @pytest.mark.slow

@@ -64,7 +64,7 @@ def test_events_are_text_in_any_encoding(postgres: Database, monkeypatch: pytest
     postgres.add("order", (1, "订单"))
     monkeypatch.setenv("PGCLIENTENCODING", "SQL_ASCII")
     with table_of(postgres) as table:
-        assert [event[2:] for event in table.oldest()] == [("order", "1", "changed", "订单")]
+        assert [event[2:6] for event in table.oldest()] == [("order", "1", "changed", "订单")]
 
 
 def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
@@ -86,11 +86,21 @@ def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_USER_TIMEOUT")
 def test_session_ends_if_the_relay_stops_reading(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """The statement's snapshot would hold up vacuum, and each "create index concurrently" in the database."""
-    monkeypatch.setattr("quorate.outbox.table._TIMEOUT", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.outbox.table._SERVER_TIMEOUT", 500 * MILLISECOND)
     with table_of(postgres) as table:
         session = f"select 1 from pg_stat_activity where pid = {table._connection.info.backend_pid}"
+        table.execute("set statement_timeout = 0")
         table._connection.pgconn.send_query(b"select repeat('x', 10000) from generate_series(1, 10000)")
         until(lambda: not postgres.run(session), "the server has ended the session", pause=0.1)
+
+
+def test_server_ends_a_statement_that_waits_for_a_lock(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A backend that waits does not notice that its client has left, so each attempt would use up a connection."""
+    monkeypatch.setattr("quorate.outbox.table._SERVER_TIMEOUT", 100 * MILLISECOND)
+    with postgres.connect() as migration:
+        migration.execute("lock table quorate_outbox")
+        with table_of(postgres) as table, pytest.raises(outbox.DatabaseError, match="statement timeout"):
+            table.oldest()
 
 
 def test_relay_cannot_sleep_while_a_silent_transaction_is_open(postgres: Database) -> None:
