@@ -148,7 +148,7 @@ class Relay:
                 if busy:
                     table.stay_awake()
                 # The lease ends five seconds after Kafka's last acknowledgment, since another relay may reach Kafka.
-                lease = _LEASE / SECOND - publisher.stalled_for()
+                lease = max(_LEASE / SECOND - publisher.stalled_for(), 0)
                 if self._holds_lease(table, lease):
                     # A query reads past the whole window, so a larger window makes the queries rarer.
                     longest, share = _LONGEST_FLUSH / SECOND, len(window) / _WINDOW_EVENTS
@@ -160,7 +160,8 @@ class Relay:
                     publisher.drop_unsent()
                     self._publish(table, publisher, [], 0)
                     # With a new lease, it reads again, without the events that the last holder has published.
-                    if lease <= 0 or not table.take_lease(self._name, lease):
+                    # A stalled relay replaces only a holder that has stopped renewing, or two would keep restarting.
+                    if not table.take_lease(self._name, lease, grace=0 if lease else _LEASE / SECOND):
                         if self._database_failed:  # A standby cannot tell whether Kafka works again.
                             self._set_error("")
                         table.stay_awake()

@@ -249,6 +249,17 @@ def test_relay_that_cannot_reach_kafka_gives_up_the_lease(postgres: Database, ka
     assert first_copies(kafka, order) == ["a", "b"]
 
 
+def test_relay_with_a_waiting_event_replaces_a_dead_one(database: Database, kafka: KafkaService, order: str) -> None:
+    """The other relay has taken the lease while the event waited, and has died."""
+    database.add("pending", (1, "waits"))
+    settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
+    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), relay_of(database, kafka, settings) as relay:
+        until(lambda: relay.error, "the relay reports the wait")
+        database.run("update quorate_outbox_lease set holder = 'dead'")
+        database.add(order, (1, "a"), (1, "b"))
+        until(lambda: database.payloads() == ["waits"], "the other topic is published")
+
+
 def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "sent"), (1, "read"))
     with (
