@@ -3,7 +3,6 @@
 Source: "Basic outbox table" in the documentation of Debezium's outbox event router, for the first five columns.
 """
 
-from collections.abc import Sized
 from typing import Final, NamedTuple
 
 from quorate.errors import UsageError
@@ -30,8 +29,8 @@ class Dialect(NamedTuple):
     """A template for a delete by primary key. A scan of the table would wait for the rows of open transactions."""
     negation: str
     """A template for "not exists". PostgreSQL would plan a join, which stale statistics can make quadratic."""
-    numbers: str
-    """A template for the operand of "in", for thousands of numbers. PostgreSQL 14 would search a list linearly."""
+    ids: str
+    """The operand of "in", for a parameter with thousands of ids. PostgreSQL 14 would search a list linearly."""
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -83,7 +82,7 @@ end $$""",
     insert_new="insert into {} on conflict do nothing returning 1",
     delete="delete from {0}",
     negation="{} is not true",
-    numbers="(select unnest(cast('{{{}}}' as bigint[])))",
+    ids="(select unnest(cast(%s as uuid[])))",
 )
 
 MYSQL: Final = Dialect(
@@ -121,7 +120,7 @@ MYSQL: Final = Dialect(
     insert_new="insert ignore into {}",
     delete="delete {0} from {0} force index (primary)",
     negation="not {}",
-    numbers="({})",
+    ids="%s",
 )
 
 DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL}
@@ -145,11 +144,6 @@ def ddl(database: str) -> list[str]:
         UsageError: The name is another one.
     """
     return list(dialect_of(database).ddl)
-
-
-def placeholders(values: Sized) -> str:
-    """Return the list for an ``in`` with these values."""
-    return f"({', '.join(['%s'] * len(values))})"
 
 
 def checked_name(what: str, value: object) -> str:

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
 from quorate.common.extras import importing
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.outbox.dialects import CHANNEL, LOCK_CLASS, MYSQL, POSTGRESQL, Dialect, placeholders
+from quorate.outbox.dialects import CHANNEL, LOCK_CLASS, MYSQL, POSTGRESQL, Dialect
 
 BATCH_EVENTS: Final = 500
 _BATCH_BYTES: Final = 8 << 20
@@ -186,12 +186,13 @@ class Table:
 
         There is no position to resume from, because a transaction can commit a lower number at any time.
         """
-        numbers = self.dialect.numbers.format(",".join([str(event.sequence_number) for event in held]))
+        ids = [self._list([event.id for event in held])] if held else []  # A restored database reuses numbers.
         rows = self.query(
             "select sequence_number, id, aggregatetype, aggregateid, type, octet_length(payload), "
             f"case when octet_length(payload) <= {_SMALL_PAYLOAD} then payload end "
-            f"from quorate_outbox e where {f'sequence_number not in {numbers} and' if held else ''} "
-            f"{self.dialect.negation.format(BLOCKED)} order by sequence_number limit {BATCH_EVENTS}"
+            f"from quorate_outbox e where {f'id not in {self.dialect.ids} and' if held else ''} "
+            f"{self.dialect.negation.format(BLOCKED)} order by sequence_number limit {BATCH_EVENTS}",
+            *ids,
         )
         events, total = [], 0
         for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
@@ -211,13 +212,12 @@ class Table:
             return
         numbers, ids = [event.sequence_number for event in events], [event.id for event in events]
         delete = self.dialect.delete.format("quorate_outbox")
-        if self.dialect is POSTGRESQL:
-            # psycopg takes longer to adapt a thousand values than the server takes to delete the rows.
-            arrays = ["{" + ",".join(map(str, values)) + "}" for values in (numbers, ids)]
-            self.execute(f"{delete} where sequence_number = any(%s) and id = any(%s)", *arrays)
-        else:
-            marks = placeholders(events)
-            self.execute(f"{delete} where sequence_number in {marks} and id in {marks}", *numbers, *ids)
+        among = "= any(%s)" if self.dialect is POSTGRESQL else "in %s"
+        self.execute(f"{delete} where sequence_number {among} and id {among}", self._list(numbers), self._list(ids))
+
+    def _list(self, values: Sequence[object]) -> object:
+        """Return one parameter. psycopg takes longer to adapt a thousand values than the server takes to use them."""
+        return "{" + ",".join(map(str, values)) + "}" if self.dialect is POSTGRESQL else values
 
     def refuse(self, event: Event, error: str) -> None:
         sql = "update quorate_outbox set refused = true, error = %s where sequence_number = %s and id = %s"

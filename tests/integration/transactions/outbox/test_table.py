@@ -39,7 +39,7 @@ def test_reused_sequence_number_is_another_event(database: Database) -> None:
         lost = event._replace(id="00000000-0000-0000-0000-000000000000")
         table.refuse(lost, "too large")
         table.delete([lost])
-        assert table.oldest() == [event]
+        assert (table.oldest([lost]), table.oldest([event])) == ([event], [])
 
 
 def test_batch_has_a_limited_size(postgres: Database) -> None:
