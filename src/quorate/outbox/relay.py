@@ -34,6 +34,8 @@ _WINDOW_EVENTS: Final = 10_000
 _WINDOW_BYTES: Final = 32 << 20
 """The default of ``buffer.memory`` in Java's producer."""
 _LEASE: Final = 5 * SECOND
+_LONGEST_TURN: Final = 2 * _LEASE
+"""While Kafka is down, two relays take turns with the lease, and each gets it back within this time."""
 _STOP_TIMEOUT: Final = 10 * SECOND
 _SHORTEST_POLL: Final = 2 * MILLISECOND
 _LONGEST_FLUSH: Final = 200 * MILLISECOND
@@ -77,7 +79,7 @@ class Relay:
         self._poll_interval = poll_interval
         self._running: ExitStack | None = None
         self._name, self._renew_at = "", 0.0
-        self._error, self._database_failed = "", False
+        self._error = ""
 
     @property
     def error(self) -> str:
@@ -129,7 +131,7 @@ class Relay:
 
     def _relay(self, table: Table, publisher: Publisher, stop: int) -> None:
         """Publish until the relay is stopped. Raises DatabaseError, or KafkaException if the producer is unusable."""
-        read_at, busy = time.monotonic(), False
+        read_at, taken_at, busy = time.monotonic(), 0.0, False
         try:
             while not self._stopping.is_set():
                 window = publisher.window()
@@ -147,9 +149,9 @@ class Relay:
                     continue
                 if busy:
                     table.stay_awake()
-                # The lease ends five seconds after Kafka's last acknowledgment, since another relay may reach Kafka.
-                lease = max(_LEASE / SECOND - publisher.stalled_for(), 0)
-                if self._holds_lease(table, lease):
+                # Five seconds without an acknowledgment end the lease, since another relay may reach Kafka.
+                stalled_for = min(publisher.stalled_for(), time.monotonic() - taken_at)
+                if self._holds_lease(table, max(_LEASE / SECOND - stalled_for, 0)):
                     # A query reads past the whole window, so a larger window makes the queries rarer.
                     longest, share = _LONGEST_FLUSH / SECOND, len(window) / _WINDOW_EVENTS
                     seconds = min(max(_LINGER / SECOND, backoff, longest * share), longest)
@@ -160,10 +162,11 @@ class Relay:
                     publisher.drop_unsent()
                     self._publish(table, publisher, [], 0)
                     # With a new lease, it reads again, without the events that the last holder has published.
-                    # A stalled relay replaces only a holder that has stopped renewing, or two would keep restarting.
-                    if not table.take_lease(self._name, lease, grace=0 if lease else _LEASE / SECOND):
-                        if self._database_failed:  # A standby cannot tell whether Kafka works again.
-                            self._set_error("")
+                    if table.take_lease(self._name, _LEASE / SECOND):
+                        taken_at = time.monotonic()
+                    else:
+                        if time.monotonic() > self._renew_at + _LONGEST_TURN / SECOND:
+                            self._set_error(publisher.problem(_LEASE / SECOND))
                         table.stay_awake()
                         self._stopping.wait(min(self._poll_interval, RETRY_PAUSE / SECOND))
                 read_at, busy = time.monotonic() if events else read_at, True
@@ -198,4 +201,4 @@ class Relay:
             log.error("cannot publish events: %s", text, exc_info=None if isinstance(cause, QuorateError) else cause)
         elif self._error and not text:
             log.info("the relay works again")
-        self._error, self._database_failed = text, isinstance(cause, DatabaseError)
+        self._error = text

@@ -230,10 +230,10 @@ class Table:
         sql = f"update quorate_outbox_lease set expires_at = {self.dialect.after(seconds)} where id = 1 and holder = %s"
         return bool(self.execute(sql, holder))
 
-    def take_lease(self, holder: str, seconds: float, grace: float = 0) -> bool:
-        """Take the lease if it has been expired for ``grace`` seconds, or has never been held."""
-        end, due = self.dialect.after(seconds), self.dialect.after(-grace)
-        update = f"update quorate_outbox_lease set holder = %s, expires_at = {end} where id = 1 and expires_at <= {due}"
+    def take_lease(self, holder: str, seconds: float) -> bool:
+        """Take the lease if it has expired, or has never been held."""
+        end, now = self.dialect.after(seconds), self.dialect.now
+        update = f"update quorate_outbox_lease set holder = %s, expires_at = {end} where id = 1 and expires_at <= {now}"
         insert = self.dialect.insert_new.format(f"quorate_outbox_lease values (1, %s, {end})")
         return bool(self.execute(update, holder) or self.execute(insert, holder))
 

@@ -31,6 +31,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Inbox, Relay
 from quorate.outbox.publisher import Publisher
+from quorate.outbox.table import Table
 from quorate.testing import Kafka, KafkaService
 
 PREFIX = "outbox.event."
@@ -258,6 +259,41 @@ def test_relay_with_a_waiting_event_replaces_a_dead_one(database: Database, kafk
         database.run("update quorate_outbox_lease set holder = 'dead'")
         database.add(order, (1, "a"), (1, "b"))
         until(lambda: database.payloads() == ["waits"], "the other topic is published")
+
+
+@pytest.mark.slow
+def test_relay_with_a_waiting_event_replaces_one_that_cannot_reach_kafka(
+    postgres: Database, kafka: KafkaService, order: str
+) -> None:
+    postgres.add("pending", (1, "waits"))
+    settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
+    with (
+        patch.multiple("quorate.outbox.relay", _LEASE=500 * MILLISECOND, _LONGEST_FLUSH=10 * MILLISECOND),
+        relay_of(postgres, kafka, settings) as relay,
+    ):
+        until(lambda: relay.error, "the first relay reports the wait")
+        with relay_of(postgres, kafka, {**settings, "bootstrap.servers": "127.0.0.1:1"}) as isolated:
+            until(lambda: isolated.error, "the second relay has taken over, and reports the wait")
+            postgres.add(order, (1, "a"), (1, "b"))
+            until(lambda: postgres.payloads() == ["waits"], "the other topic is published")
+
+
+@pytest.mark.slow
+def test_standby_reports_kafkas_error_until_it_has_missed_its_turn(postgres: Database) -> None:
+    """The outbox is never empty, as under a steady load."""
+    postgres.add("order", (1, "a"))
+    with (
+        patch.multiple("quorate.outbox.relay", _LEASE=200 * MILLISECOND, _LONGEST_TURN=3600 * SECOND),
+        patch.object(Table, "oldest", autospec=True, side_effect=Table.oldest) as oldest,
+        Relay(postgres.url, {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 100}, poll_interval=0.02) as one,
+    ):
+        until(lambda: one.error, "the relay reports the wait")
+        oldest.reset_mock()
+        postgres.run("update quorate_outbox_lease set holder = 'other', expires_at = 'infinity'")
+        until(lambda: sum(not call.args[1] for call in oldest.call_args_list) > 1, "the standby's window is empty")
+        assert one.error
+        with patch("quorate.outbox.relay._LONGEST_TURN", 0):
+            until(lambda: not one.error, "the standby has dropped the error")
 
 
 def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kafka: KafkaService, order: str) -> None:
