@@ -314,10 +314,13 @@ def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kaf
 
 
 @pytest.mark.slow
-def test_producer_is_replaced_after_a_fatal_error(postgres: Database, kafka: KafkaService, order: str) -> None:
+def test_producer_is_replaced_after_a_fatal_error(
+    postgres: Database, kafka: KafkaService, order: str, caplog: pytest.LogCaptureFixture
+) -> None:
     postgres.add(order, (1, "first"), (1, "second"))
-    with kafka.faults.error("Produce", "CLUSTER_AUTHORIZATION_FAILED", topic=PREFIX + order), relay_of(postgres, kafka):
+    with kafka.faults.error("Produce", "OUT_OF_ORDER_SEQUENCE_NUMBER", topic=PREFIX + order), relay_of(postgres, kafka):
         drain(postgres)
+    assert "cannot publish events: KafkaError{FATAL" in caplog.text
     assert (first_copies(kafka, order), postgres.payloads()) == (["first", "second"], [])
 
 
