@@ -10,6 +10,7 @@ root, they run as a separate account.
 ``.deps/databases``, such as ``mysql-9,postgresql-18``. MySQL then takes the place of MariaDB (``xa_server``).
 """
 
+import fcntl
 import functools
 import os
 import pwd
@@ -19,7 +20,8 @@ import subprocess
 import tempfile
 import time
 import weakref
-from collections.abc import Mapping, Sequence
+import zlib
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -32,6 +34,7 @@ from quorate import transactions
 
 LONG_TIMEOUT = 60.0
 INSTALLED = Path(__file__).resolve().parents[2] / ".deps/databases"
+TEMPLATES = Path(__file__).resolve().parents[2] / "build/databases"
 MYSQL_LTS, MYSQL_NEWEST, POSTGRES_NEWEST = VERSIONS = ("mysql-8.4", "mysql-9", "postgresql-18")
 _CHOSEN = {name.partition("-")[0]: name for name in os.environ.get("QUORATE_TEST_DATABASES", "").split(",") if name}
 assert set(_CHOSEN.values()) <= set(VERSIONS), f"QUORATE_TEST_DATABASES: expected some of {', '.join(VERSIONS)}"
@@ -369,6 +372,27 @@ class XaServer(Server):
         for form, gtrid, qualifier in self.xids():
             self.query(f"xa rollback X'{gtrid.hex()}', X'{qualifier.hex()}', {form}")
 
+    def copy_template(self, program: Path, initialize: Callable[[Path], None]) -> None:
+        """Create the data directory from one that all test processes share, because ``initialize`` takes seconds.
+
+        Each build of ``program`` and each version of this module has its own template.
+        """
+        data, built = self.folder / "data", program.stat()
+        version = f"{built.st_size}-{built.st_mtime_ns}-{zlib.crc32(Path(__file__).read_bytes()):x}"
+        template = TEMPLATES / f"{self.kind}-{version}"
+        TEMPLATES.mkdir(parents=True, exist_ok=True)
+        with template.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not template.exists():
+                initialize(data)
+                shutil.copytree(data, template.with_suffix(".new"), dirs_exist_ok=True)
+                template.with_suffix(".new").rename(template)
+                return
+        shutil.copytree(template, data)
+        if os.geteuid() == 0:
+            for path in (data, *data.rglob("*")):
+                shutil.chown(path, self._account())
+
     def options(self, own: Mapping[str, str]) -> list[str]:
         """Return the server's command line options, with those in ``own`` added."""
         file = self.folder / "init.sql"
@@ -411,7 +435,9 @@ class MariaDB(XaServer):
         return {"basedir": str(_readable("mariadb") / "usr")} if _unpacked("mariadb", "mariadbd") else {}
 
     def create(self) -> None:
-        data = self.folder / "data"
+        self.copy_template(Path(self.program("mariadbd")), self._initialize)
+
+    def _initialize(self, data: Path) -> None:
         self.run(
             [
                 self.program("mariadb-install-db"),
@@ -431,19 +457,6 @@ class MariaDB(XaServer):
 _SMALL_MYSQL = {"innodb-redo-log-capacity": "8M", "innodb-use-native-aio": "OFF"}
 
 
-@functools.cache
-def _mysql_data(version: str) -> Path:
-    """Return a new data directory for servers to copy, because creating one takes seconds."""
-    data = Path(_scratch().name) / f"{version}-data"
-    options = [f"--{name}={value}" for name, value in _SMALL_MYSQL.items()]
-    command = [str(INSTALLED / version / "bin/mysqld"), "--no-defaults", "--initialize-insecure", f"--datadir={data}"]
-    done = subprocess.run([*command, *options, "--innodb-flush-method=nosync"], capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr[-2000:]
-    # Each copy must make its own server UUID.
-    (data / "auto.cnf").unlink()
-    return data
-
-
 class MySQL(XaServer):
     """A MySQL server. ``version`` is one of ``VERSIONS``. The binary log is on, as by default."""
 
@@ -458,7 +471,14 @@ class MySQL(XaServer):
         super().__init__(folder, settings)
 
     def create(self) -> None:
-        shutil.copytree(_mysql_data(self.version), self.folder / "data")
+        self.copy_template(INSTALLED / self.version / "bin/mysqld", self._initialize)
+
+    def _initialize(self, data: Path) -> None:
+        settings = {**_SMALL_MYSQL, "datadir": str(data), "innodb-flush-method": "nosync"}
+        options = [f"--{name}={value}" for name, value in settings.items()]
+        self.run([str(INSTALLED / self.version / "bin/mysqld"), "--no-defaults", "--initialize-insecure", *options])
+        # Each copy must make its own server UUID.
+        (data / "auto.cnf").unlink()
 
     def command(self) -> Sequence[str]:
         own = {**_SMALL_MYSQL, "mysqlx": "OFF", "event-scheduler": "OFF"} | (
