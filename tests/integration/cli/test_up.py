@@ -88,6 +88,7 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
                 one.process.communicate()
 
 
+@pytest.mark.slow
 def test_sentinels_start_only_after_the_redis_servers_respond(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise they would find a server absent, and no failover would be possible just after ``ready``."""
     program = tmp_path / "redis-server"
@@ -191,6 +192,7 @@ def test_custom_service_needs_only_a_table_entry_and_a_process(
         running.process.communicate()
 
 
+@pytest.mark.slow
 def test_custom_service_can_be_simulated() -> None:
     simulation = protocols.load("tests.integration.cli.greeter_simulation:SIMULATION")
     results = [simulation.run(seed) for seed in range(10)]
@@ -220,6 +222,7 @@ def test_reset_requires_faults_option(up: Callable[..., Up], tmp_path: Path) -> 
     zk.close()
 
 
+@pytest.mark.slow
 def test_other_services_start_without_redis(tmp_path: Path) -> None:
     hidden = (
         "from quorate.cluster.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
@@ -362,6 +365,7 @@ def test_busy_port_fails_before_members_start(up: Callable[..., Up], tmp_path: P
     assert running.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_cluster_without_the_default_ports_says_so(tmp_path: Path) -> None:
     with contextlib.ExitStack() as taken:
         # The ports are changed, because other tests take and release the real ones at any time.
@@ -379,6 +383,7 @@ def test_cluster_without_the_default_ports_says_so(tmp_path: Path) -> None:
     assert f"the console's default port {port} is in use" in err
 
 
+@pytest.mark.slow
 def test_closed_output_pipes_do_not_stop_the_cluster(up: Callable[..., Up], tmp_path: Path) -> None:
     """A script may read the addresses and then close its ends of the pipes."""
     running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1")
@@ -418,6 +423,7 @@ def test_works_from_any_directory(tmp_path: Path) -> None:
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 def test_invalid_fault_requests_do_not_stop_the_cluster(up: Callable[..., Up], tmp_path: Path) -> None:
     """Each invalid request gets an error response."""
     running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1", "--faults")

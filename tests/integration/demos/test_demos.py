@@ -126,9 +126,9 @@ def test_a_step_waits_for_enter_but_the_demo_does_not() -> None:
     ("name", "after", "number"),
     [
         ("all", "━━", signal.SIGINT),
-        ("sentinel", "acknowledged", signal.SIGINT),
+        pytest.param("sentinel", "acknowledged", signal.SIGINT, marks=pytest.mark.slow),
         pytest.param("kafka", "cut off", signal.SIGHUP, marks=pytest.mark.slow),
-        pytest.param("registry", "watcher", signal.SIGTERM, marks=pytest.mark.slow),
+        pytest.param("registry", "watcher", signal.SIGTERM, marks=pytest.mark.soak),
     ],
 )
 def test_a_signal_ends_the_run(name: str, after: str, number: signal.Signals) -> None:

@@ -62,6 +62,7 @@ def indented_after(text: str, what: str) -> str:
     return re.sub(r"^    ", "", block[1], flags=re.MULTILINE).strip() + "\n"
 
 
+@pytest.mark.slow
 def test_kazoo_example_output(up: Up) -> None:
     text = GETTING_STARTED.read_text()
     code = snippets.snippet("tutorial.md", "KazooClient(").replace(ADDRESSES, up.addresses)
@@ -82,6 +83,7 @@ def test_the_commands_run_twice(up: Up) -> None:
         assert done.stdout.splitlines()[-1] == "apples"
 
 
+@pytest.mark.slow
 def test_fenced_lock_example_output(up: Up) -> None:
     text = (ROOT / "docs/guides/locks.md").read_text()
     code = text.partition("```python\n")[2].partition("```")[0].replace(ADDRESSES, up.addresses)
@@ -89,6 +91,7 @@ def test_fenced_lock_example_output(up: Up) -> None:
     assert done.stdout == indented_after(text, "It prints\n"), done.stderr
 
 
+@pytest.mark.slow
 def test_failover_transcript_matches_real_run(up: Up) -> None:
     shown = indented_after(GETTING_STARTED.read_text(), "start a writer:\n").splitlines()
     command, *lines = shown
@@ -153,6 +156,7 @@ def test_the_readme_quotes_the_demos_as_they_are() -> None:
             assert re.fullmatch(rf"(?:\d\. |   [✓✗] )(?:{'|'.join(patterns)})", line), line
 
 
+@pytest.mark.slow
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
     text = (ROOT / "docs/guides/operations.md").read_text()
     shown = indented_after(text, "It prints\n")

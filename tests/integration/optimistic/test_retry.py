@@ -106,6 +106,7 @@ def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:
     assert_retried(policy)
 
 
+@pytest.mark.slow
 def test_asyncpg_serialization_failures_are_retried(postgres: Postgres) -> None:
     policy = Retry(deadline=60)
 
@@ -133,6 +134,7 @@ def test_asyncpg_serialization_failures_are_retried(postgres: Postgres) -> None:
     assert_retried(policy)
 
 
+@pytest.mark.slow
 def test_mariadb_deadlocks_are_retried(mariadb: MariaDB) -> None:
     """Two rows are locked in opposite orders, so InnoDB aborts one of the transactions."""
     connection = connect(mariadb)

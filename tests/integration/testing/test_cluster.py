@@ -197,6 +197,7 @@ def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
         assert cluster.kv.leader == leader
 
 
+@pytest.mark.slow
 def test_advance_applies_kafka_retention(cluster: Cluster) -> None:
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
@@ -233,6 +234,7 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
         client.get_children("/some")
 
 
+@pytest.mark.slow
 def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
     with Cluster(kafka=1) as cluster, Wire(*split_host_port(cluster.kafka.hosts)) as wire:
         wire.request("Metadata", 9, topics=[{"name": "automatic"}])
@@ -241,6 +243,7 @@ def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
         assert [topic["name"] for topic in wire.request("Metadata", 9, topics=None)["topics"]] == ["later"]
 
 
+@pytest.mark.slow
 def test_default_limits_are_those_of_the_originals() -> None:
     with Cluster(registry=1) as cluster, contextlib.ExitStack() as opened:
         where, admin = split_host_port(cluster.zookeeper.hosts), cluster.zookeeper[1].ports["admin"]
@@ -265,6 +268,7 @@ def test_default_limits_are_those_of_the_originals() -> None:
         assert 190 <= next(count for count in range(210) if refused()) <= 200
 
 
+@pytest.mark.slow
 def test_reset_distinguishes_instances_from_registry_members() -> None:
     with (
         Cluster(registry=1) as cluster,
@@ -380,6 +384,7 @@ def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
         member.start()
 
 
+@pytest.mark.slow
 def test_the_documented_example_without_pytest() -> None:
     example = snippet("testing/python.md", "with Cluster(zookeeper=3)")
     done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=TIMEOUT_S)
@@ -416,6 +421,7 @@ def test_only_a_temporary_cluster_omits_fsync(tmp_path: Path, kept: bool, fsync:
         assert "written" in cluster.zookeeper._run(lambda client: client.children("/"))
 
 
+@pytest.mark.slow
 def test_internal_topics_are_small_unless_they_are_configured() -> None:
     with Cluster(kafka=Kafka(config={"transaction.state.log.num.partitions": 2})) as cluster:
         cluster.kafka.coordinator_of("shop")

@@ -83,6 +83,7 @@ def test_a_cluster_gets_the_current_environment_and_directory(folder: str, monke
     assert os.listdir(folder) == ["data"]
 
 
+@pytest.mark.slow
 def test_close_does_not_need_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     """Libraries for green threads remove ``select.poll``, or emulate only a part of it."""
     with closing(Cluster(kv=1).start()) as cluster, monkeypatch.context() as patch:
@@ -92,6 +93,7 @@ def test_close_does_not_need_poll(monkeypatch: pytest.MonkeyPatch) -> None:
         assert has_ended(supervisor)
 
 
+@pytest.mark.slow
 def test_clusters_outlive_their_threads_and_a_replaced_server() -> None:
     os.umask(0o027)
     with ExitStack() as stack:
@@ -122,6 +124,7 @@ def test_close_leaves_nothing_after_a_kill(victim: str, tmp_path: Path, monkeypa
     assert has_ended(member)
 
 
+@pytest.mark.slow
 def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = tmp_path / "log"
     (tmp_path / "sitecustomize.py").write_text(LOGS_WORK.format(path=str(log)))
@@ -135,6 +138,7 @@ def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypa
     assert (counts[0], counts[2]) == ([True, True], [False, False])
 
 
+@pytest.mark.slow
 def test_the_pool_starts_one_spare_after_a_fault(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def data_dirs() -> set[str]:
         return {str(path.parent) for path in Path(folder).glob(f"*/{CONTROL}")}
@@ -183,6 +187,7 @@ def running_in_session(session: int) -> list[int]:
 
 
 @pytest.mark.parametrize("system", ["Linux", "macOS"])
+@pytest.mark.slow
 def test_a_program_leaves_nothing_at_its_exit(
     system: str, folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -32,7 +32,7 @@ from quorate.transactions.sync import Coordinator
 
 OUT = "update accounts set balance = balance - 7 where id = 1"
 IN = "update accounts set balance = balance + 7 where id = 1"
-HOMES = pytest.mark.parametrize("home", ["orders", "stock"])
+HOMES = pytest.mark.parametrize("home", ["orders", pytest.param("stock", marks=pytest.mark.slow)])
 OTHER = {"orders": "stock", "stock": "orders"}
 
 

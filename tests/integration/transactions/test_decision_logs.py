@@ -81,7 +81,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 ON_APACHE = pytest.param("theirs", marks=[pytest.mark.compat, pytest.mark.soak])
 
 
-@pytest.fixture(params=["local", "store", "ours", ON_APACHE, "orders", "stock"])
+@pytest.fixture(params=["local", "store", "ours", ON_APACHE, "orders", pytest.param("stock", marks=pytest.mark.slow)])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
     with ExitStack() as ended:
         if request.param == "local":

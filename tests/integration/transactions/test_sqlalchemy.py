@@ -435,6 +435,7 @@ def test_isolation_levels_are_kept(shop: Shop) -> None:
 # ---- SQLAlchemy's two-phase transactions
 
 
+@pytest.mark.slow
 def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None:
     """The pitfall: the first branch commits, its response is lost, and the second branch is rolled back."""
     lost: list[str] = []
@@ -459,7 +460,7 @@ def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None
 @pytest.mark.parametrize(
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
-@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.slow), "after"])
 def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, when: str) -> None:
     """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
@@ -725,6 +726,7 @@ def test_garbage_collected_connection(shop: Shop, name: str, prepared: bool) -> 
     shop.bank.check(moved=0)
 
 
+@pytest.mark.slow
 def test_concurrent_sessions(shop: Shop) -> None:
     """Each thread has its own session. Half of them enlist it, and half use ``twophase``. No connection leaks."""
     shop.bind()

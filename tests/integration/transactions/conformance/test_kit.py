@@ -104,6 +104,7 @@ class TestFolder(Conformance):
     harness = FolderHarness
 
 
+@pytest.mark.slow
 class TestFolderOnAnEventLoop(TestFolder):
     asynchronous = True
 
@@ -148,6 +149,7 @@ class TestFlows(Conformance):
     harness = FlowHarness
 
 
+@pytest.mark.slow
 class TestFlowsOnAnEventLoop(TestFlows):
     asynchronous = True
 
@@ -649,6 +651,7 @@ def test_excluded_rules_have_no_test() -> None:
         type("TestMistaken", (TestFolder,), {"without": ["rollback"]})
 
 
+@pytest.mark.slow
 def test_conformance_kit_works_without_pytest_from_another_folder(tmp_path: Path) -> None:
     program = (
         "import sys; sys.modules['pytest'] = None; from lab.checkers.conformance import broken, Harness\n"

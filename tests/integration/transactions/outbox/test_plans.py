@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import pytest
 from tests.support.outboxes import Database
 
 from quorate.outbox.table import BATCH_EVENTS, Table, parse_url
@@ -12,6 +13,7 @@ INSERT = (
 )
 
 
+@pytest.mark.slow
 def test_postgresql_reads_a_batch_without_scanning_the_backlog(postgres: Database) -> None:
     blocked, backlog = 1000, 10_000
     postgres.run(

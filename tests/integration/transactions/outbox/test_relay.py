@@ -87,6 +87,7 @@ def test_records_have_the_key_value_and_headers(database: Database, kafka: Kafka
     assert (records, database.payloads()) == ({}, [])
 
 
+@pytest.mark.slow
 def test_keys_go_to_the_partitions_of_javas_producer(postgres: Database, kafka: KafkaService) -> None:
     kafka.create_topic("shop.order", 3)
     postgres.add("order", *[(key, "relay") for key in range(6)])
@@ -161,6 +162,7 @@ def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, or
     assert first_copies(kafka, order) == ["a"]
 
 
+@pytest.mark.slow
 def test_steady_events_cost_one_delete_in_ten_milliseconds(postgres: Database, kafka: KafkaService, order: str) -> None:
     """Each delete adds an event. A slow machine can only lower the rate of statements."""
     postgres.add(order, (1, "a"))
@@ -525,6 +527,7 @@ async def with_aiokafka(hosts: str, topic: str, count: int) -> list[Any]:
             await consumer.stop()
 
 
+@pytest.mark.slow
 def test_each_clients_messages_have_the_same_ids(postgres: Database, kafka: KafkaService, order: str) -> None:
     topic, event_id = PREFIX + order, str(uuid4())
     values: list[str | bytes | None] = [event_id, event_id, "17", "17", b"\xff", None]
