@@ -3,6 +3,8 @@ confluent-kafka.
 
 Each cell is one partition, so that one cluster runs all cells at once. Broker 1 is damaged, broker 2 was stopped before
 the last writes, and broker 3 has everything. They start in this order.
+
+CI flips each field of a batch in only one of the places, and ``make soak`` in all.
 """
 
 import contextlib
@@ -48,6 +50,7 @@ ROUNDS, OLD_FROM, LAGGING_FROM = 18, 10, 15
 Damage = Callable[[Path, Path], None]
 """A function that damages the first path. The second path is an old copy of it."""
 Target = Callable[[Path], Path]
+Cells = dict[str, tuple[Target, Damage]]
 
 
 def segment(number: int, suffix: str = file_names.LOG) -> Target:
@@ -130,11 +133,12 @@ INDEXES = {
 }
 
 
-def _cells() -> dict[str, tuple[Target, Damage]]:
-    cells: dict[str, tuple[Target, Damage]] = {"nothing": (named(""), lambda path, old: None)}
-    for place, (number, batch) in PLACES.items():
-        for field, bit in FIELDS.items():
-            cells[f".log, {place}: {field}"] = segment(number), flip_batch(batch, *bit)
+def _cells(every_place: bool) -> Cells:
+    cells: Cells = {"nothing": (named(""), lambda path, old: None)}
+    for row, (place, (number, batch)) in enumerate(PLACES.items()):
+        for column, (field, bit) in enumerate(FIELDS.items()):
+            if every_place or column % len(PLACES) == row:
+                cells[f".log, {place}: {field}"] = segment(number), flip_batch(batch, *bit)
     for place, number in (("first", 0), ("closed", 1), ("active", -1)):
         for what, damage in (
             ("cut inside a batch", cut_last(20)),
@@ -168,7 +172,7 @@ def _cells() -> dict[str, tuple[Target, Damage]]:
     return cells
 
 
-CELLS = _cells()
+CELLS, CELLS_IN_CI = _cells(every_place=True), _cells(every_place=False)
 CHECKPOINTS = (
     file_names.HIGH_WATERMARKS,
     file_names.RECOVERY_POINTS,
@@ -180,17 +184,18 @@ LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(file_name
 """The cells after which a partition with a single replica may stay leaderless."""
 SHORTENED = (*LOST, "folder: old copy")
 """The cells after which a single replica cannot know the lost offsets. It logs the loss, but reports no gap."""
-HEADLESS = {(SINGLE, n) for n, cell in enumerate(CELLS) if cell.startswith(".log, first segment: deleted")}
-"""The partitions that start at their second segment, because no replica has the first."""
+HEADLESS = tuple(cell for cell in CELLS if cell.startswith(".log, first segment: deleted"))
+"""The cells after which a single replica starts at its second segment."""
 
 
 Key = tuple[str, int]
 
 
 class Matrix:
-    """The cluster with all cells. ``expected`` has the committed values, and ``times`` each round's timestamp."""
+    """The cluster with the given cells. ``expected`` has the committed values, and ``times`` each round's timestamp."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, cells: Cells) -> None:
+        self.cells = cells
         self.old = root / "old"
         self.cluster = Cluster(OURS, root, 3, SETTINGS)
         self.damaged, self.lagging, self.complete = self.cluster.nodes
@@ -209,6 +214,10 @@ class Matrix:
         running = [node.address for node in self.cluster.nodes if node.process.alive]
         return {"bootstrap.servers": ",".join(running), "log_level": 0}
 
+    def describe(self, keys: Iterable[Key]) -> list[str]:
+        names = list(self.cells)
+        return [f"{topic}-{partition}: {names[partition]}" for topic, partition in sorted(keys)]
+
     def start(self, *nodes: Node) -> None:
         for node in nodes:
             node.start()
@@ -220,7 +229,7 @@ class Matrix:
         sizes = {"internal.segment.bytes": "2048", "index.interval.bytes": "300"}
         compact = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", LAG: str(1 << 40)}
         topics = [
-            NewTopic(name, len(CELLS), replica_assignment=[replicas] * len(CELLS), config=sizes | config)
+            NewTopic(name, len(self.cells), replica_assignment=[replicas] * len(self.cells), config=sizes | config)
             for name, replicas, config in (
                 (REPLICATED, [1, 2, 3], {}),
                 (COMPACTED, [1, 2, 3], compact),
@@ -243,7 +252,7 @@ class Matrix:
                 self.lagging.stop()
             self.write(producer, number)
         checkpoint = self.data / file_names.HIGH_WATERMARKS
-        count = len(TOPICS) * len(CELLS)
+        count = len(TOPICS) * len(self.cells)
         wait_until(
             lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT, "the checkpoint is saved"
         )
@@ -253,7 +262,7 @@ class Matrix:
             node.stop() if clean else node.kill()
 
     def is_checkpointed(self) -> bool:
-        paths = [self.data / f"{topic}-{n}" / file_names.MANIFEST for topic in TOPICS for n in range(len(CELLS))]
+        paths = [self.data / f"{topic}-{n}" / file_names.MANIFEST for topic in TOPICS for n in range(len(self.cells))]
         manifests = [unpack_manifest(path.read_bytes()) for path in paths]
         return all(each is not None and each.recovery_point == 2 * ROUNDS for each in manifests)
 
@@ -262,7 +271,7 @@ class Matrix:
         self.times.append(int(time.time() * 1000) + 1)
         producer.begin_transaction()
         for topic in TOPICS:
-            for partition in range(len(CELLS)):
+            for partition in range(len(self.cells)):
                 producer.produce(topic, value, b"%d" % number, partition, timestamp=self.times[-1])
         assert producer.flush(TIMEOUT) == 0
         if number % 3 == 1:
@@ -274,7 +283,7 @@ class Matrix:
 
     def damage(self) -> None:
         for topic in TOPICS:
-            for partition, (target, damage) in enumerate(CELLS.values()):
+            for partition, (target, damage) in enumerate(self.cells.values()):
                 path = target(self.data / f"{topic}-{partition}")
                 damage(path, self.old / path.relative_to(self.data))
 
@@ -282,8 +291,8 @@ class Matrix:
 
     def offsets(self, topics: Sequence[str], timestamp: int) -> dict[Key, int]:
         """Return the ListOffsets result of each cell's leader, or -1 where no leader responds."""
-        found = {(topic, partition): -1 for topic in topics for partition in range(len(CELLS))}
-        rows = [{"partition_index": partition, "timestamp": timestamp} for partition in range(len(CELLS))]
+        found = {(topic, partition): -1 for topic in topics for partition in range(len(self.cells))}
+        rows = [{"partition_index": partition, "timestamp": timestamp} for partition in range(len(self.cells))]
         for node in [node for node in self.cluster.nodes if node.process.alive]:
             requested = [{"name": topic, "partitions": rows} for topic in topics]
             for topic in send_request(node, "ListOffsets", 5, replica_id=-1, topics=requested)["topics"]:
@@ -297,9 +306,9 @@ class Matrix:
 
         Returns the values, and the partitions with an error. This client does not check CRCs.
         """
-        values: dict[Key, list[bytes | None]] = {(topic, n): [] for topic in TOPICS for n in range(len(CELLS))}
+        values: dict[Key, list[bytes | None]] = {(topic, n): [] for topic in TOPICS for n in range(len(self.cells))}
         waiting = {key for key in values if key[0] in awaited}
-        waiting -= {(SINGLE, number) for number, cell in enumerate(CELLS) if cell in LOST}
+        waiting -= {(SINGLE, number) for number, cell in enumerate(self.cells) if cell in LOST}
         failed: set[Key] = set()
         settings = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True}
         consumer = Consumer({**self.client(), **settings, "auto.offset.reset": "error", "fetch.wait.max.ms": 50})
@@ -321,16 +330,16 @@ class Matrix:
                 wait_until(poll, TIMEOUT, "the partitions are read")
         finally:
             consumer.close()
-        assert not describe(waiting), "these have neither an end nor an error"
-        for key in HEADLESS:
-            assert values[key], describe([key])
+        assert not self.describe(waiting), "these have neither an end nor an error"
+        for key in [(SINGLE, number) for number, cell in enumerate(self.cells) if cell in HEADLESS]:
+            assert values[key], self.describe([key])
             values[key][:0] = self.expected[: -len(values[key])]
-        assert not describe(key for key, found in values.items() if found != self.expected[: len(found)])
+        assert not self.describe(key for key, found in values.items() if found != self.expected[: len(found)])
         return values, failed
 
     def check_replicated(self) -> None:
         values, failed = self.consume(TOPICS)
-        assert not describe(
+        assert not self.describe(
             key for key in values if key[0] != SINGLE and (key in failed or values[key] != self.expected)
         )
 
@@ -358,8 +367,8 @@ class Matrix:
             return [found.get(2 * number) for number in range(ROUNDS) if number % 3 != 1] == self.expected
 
         folders = [node.folder / "data" for node in self.cluster.nodes]
-        return describe(
-            (topic, n) for n in range(len(CELLS)) if not all(is_intact(each / f"{topic}-{n}") for each in folders)
+        return self.describe(
+            (topic, n) for n in range(len(self.cells)) if not all(is_intact(each / f"{topic}-{n}") for each in folders)
         )
 
     def wait_repaired(self) -> None:
@@ -381,14 +390,9 @@ def send_request(node: Node, api: str, version: int, **fields: object) -> Fields
         return wire.request(api, version, **fields)
 
 
-def describe(keys: Iterable[Key]) -> list[str]:
-    cells = list(CELLS)
-    return [f"{topic}-{partition}: {cells[partition]}" for topic, partition in sorted(keys)]
-
-
 @pytest.fixture
-def matrix(tmp_path: Path) -> Iterator[Matrix]:
-    matrix = Matrix(tmp_path)
+def matrix(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Matrix]:
+    matrix = Matrix(tmp_path, CELLS if request.node.get_closest_marker("soak") else CELLS_IN_CI)
     with matrix.cluster:
         yield matrix
         for node in matrix.cluster.nodes:
@@ -397,7 +401,11 @@ def matrix(tmp_path: Path) -> Iterator[Matrix]:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "end", ["killed", *[pytest.param(end, marks=pytest.mark.soak) for end in ("stopped", "checkpointed")]]
+    "end",
+    [
+        pytest.param("killed", id="killed, sliced"),
+        *[pytest.param(end, marks=pytest.mark.soak) for end in ("killed", "stopped", "checkpointed")],
+    ],
 )
 def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     """With ``checkpointed``, the broker is killed after all of its recovery points have passed the damaged places."""
@@ -414,7 +422,7 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     values, failed = matrix.consume([SINGLE])
     if end != "killed":
         short = [key for key in values if key[0] == SINGLE and values[key] != matrix.expected and key not in failed]
-        assert {name.partition(": ")[2] for name in describe(short)} <= set(SHORTENED), (
+        assert {name.partition(": ")[2] for name in matrix.describe(short)} <= set(SHORTENED), (
             "records are missing without an error"
         )
     assert re.search(r"single-\d+/0+\d\d\.log is damaged at byte \d+, offset \d+: .* checksum", matrix.damaged.log())
@@ -436,7 +444,7 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     matrix.start(matrix.damaged)
     wait_until(lambda: matrix.metric("quorate_kafka_scrubber_passes_total") > 0, TIMEOUT, "the scrubber has read all")
     matrix.wait_repaired()
-    assert 0 < matrix.metric("quorate_kafka_damaged_replicas") < len(CELLS), "only those without another replica"
+    assert 0 < matrix.metric("quorate_kafka_damaged_replicas") < len(matrix.cells), "only those without another replica"
 
     # Read from the repaired broker and the formerly lagging one alone.
     matrix.complete.stop()
@@ -463,7 +471,9 @@ def test_damaged_checkpoints_lose_nothing(matrix: Matrix, clean: bool, damage: D
             damage(path, old)
     matrix.start(matrix.damaged, matrix.lagging)
     values, failed = matrix.consume([SINGLE])
-    assert not describe(key for key in values if key[0] == SINGLE and (key in failed or values[key] != matrix.expected))
+    assert not matrix.describe(
+        key for key in values if key[0] == SINGLE and (key in failed or values[key] != matrix.expected)
+    )
     matrix.start(matrix.complete)
     matrix.check_replicated()
     matrix.wait_repaired()

@@ -175,6 +175,7 @@ SELECTION = all_but(
 )
 
 
+@pytest.mark.soak
 class TestLongTermSupport(Conformance):
     without = SELECTION
 

@@ -12,9 +12,6 @@ from lab.simulation.paxos.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
-EAGER = 10
-IN_STEPS = 8
-
 PROBES = (
     "start",
     "leads",
@@ -47,18 +44,20 @@ def test_fixed_seeds_keep_invariants_and_hit_all_probes(seeds: int) -> None:
     assert totals.commits > 20 * seeds
 
 
-def test_eager_groups_keep_invariants() -> None:
-    for seed in range(1, EAGER + 1):
+@few_or_many("seeds", range(1, 5), range(5, 11))
+def test_eager_groups_keep_invariants(seeds: range) -> None:
+    for seed in seeds:
         assert not SIMULATION.run(seed, {"eager": True}).failure, f"seed {seed}"
 
 
-def test_catch_up_in_the_smallest_steps_keeps_invariants(monkeypatch: pytest.MonkeyPatch) -> None:
+@few_or_many("seeds", range(1, 5), range(5, 9))
+def test_catch_up_in_the_smallest_steps_keeps_invariants(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation's entries are too small to be split otherwise, so no fault would fall between two steps."""
     monkeypatch.setattr("quorate.consensus.paxos.leader._SYNC_BYTES", 1)
     monkeypatch.setattr("quorate.consensus.paxos.host._FRAME_BYTES", 1)
     monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
     monkeypatch.setattr("quorate.kv.store.mvcc._RECLAIM_CHANGES", 1)
-    for seed in range(1, IN_STEPS + 1):
+    for seed in seeds:
         assert not SIMULATION.run(seed).failure, f"seed {seed}"
 
 

@@ -119,8 +119,7 @@ def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("older", REPLICAS)
-@pytest.mark.parametrize("version", ["7.0.15", "7.2.4"])
+@sliced(older=REPLICAS, version=["7.0.15", "7.2.4"])
 def test_replica_with_the_most_compatible_rdb_version_is_selected(
     older: int, version: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -145,7 +144,7 @@ def test_unparsable_version_excludes_no_replica(number: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in (2, 3)]])
 def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(seed, writers=0)
     old = scenario.server(FIRST)

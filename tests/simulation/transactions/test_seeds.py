@@ -114,7 +114,7 @@ def test_retry_of_a_forgotten_commit_is_not_reported_as_aborted() -> None:
     assert "got 'aborted', but the branches are" in bugs("txn")["forgotten-means-aborted"].run(3, options).failure
 
 
-@few_or_many("seeds", range(1, 5), range(5, 500))
+@few_or_many("seeds", range(1, 3), range(3, 500))
 def test_mysql_in_place_of_mariadb(seeds: range) -> None:
     for seed in seeds:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed

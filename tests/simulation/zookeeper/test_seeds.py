@@ -52,8 +52,9 @@ def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
     assert "read-only" in totals.probes
 
 
-def test_members_that_compare_histories_and_lists_find_no_false_conflict() -> None:
-    assert passed("zab", range(1, 13), terms=True).commits
+@few_or_many("seeds", range(1, 5), range(5, 13))
+def test_members_that_compare_histories_and_lists_find_no_false_conflict(seeds: range) -> None:
+    assert passed("zab", seeds, terms=True).commits
 
 
 @pytest.mark.parametrize("seeds", [1, pytest.param(12, marks=pytest.mark.soak)])

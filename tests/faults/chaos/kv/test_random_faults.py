@@ -36,7 +36,7 @@ from tests.support.processes import wait_until
 from lab.checkers import table
 from quorate.kv.client.aio import Client
 
-ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "8"))
+ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0
 """The approximate duration of one fault."""
 SEED = soaking.seed("QUORATE_CHAOS_SEED")

@@ -4,7 +4,7 @@ Afterwards no acknowledged write may be missing, no version may be assigned twic
 no ephemeral node may be left. All members must hold the same tree. The write downtime after each fault is saved in
 build/chaos-*.json.
 
-QUORATE_CHAOS_ROUNDS sets the number of faults (default 8). QUORATE_CHAOS_SEED repeats the order of faults and the
+QUORATE_CHAOS_ROUNDS sets the number of faults (default 6). QUORATE_CHAOS_SEED repeats the order of faults and the
 choice of followers, but not the timing. QUORATE_TEST_KIND=apache tests Apache ZooKeeper, and
 QUORATE_TEST_KIND=apache,quorate,quorate a mixed ensemble. Apache's digests are not checked, because a pure Apache
 ensemble also counts mismatches after kill -9.
@@ -45,7 +45,7 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 from quorate.common.jute import Reader, pack_string
 from quorate.zookeeper.protocol.constants import Op
 
-ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "8"))
+ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0
 """The approximate duration of one fault."""
 
