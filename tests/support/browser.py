@@ -12,6 +12,13 @@ from typing import Any
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 _SANDBOX = ["--no-sandbox"] if os.geteuid() == 0 else []
 """Chromium's sandbox does not run as root."""
+_LEAN = [
+    "--disable-extensions",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,RenderDocument,SpareRendererForSitePerProcess",
+]
+"""Turns off work that a page cannot observe, such as rendering the address bar's popups."""
 TIMEOUT_MS = 60_000
 _WAIT = """new Promise((done, fail) => {
   const late = Date.now() + %d;
@@ -32,7 +39,7 @@ class Page:
         assert CHROMIUM is not None
         ours, theirs = os.pipe(), os.pipe()
         command = [
-            CHROMIUM, "--headless", *_SANDBOX, "--hide-scrollbars", "--disable-gpu", "--disable-dev-shm-usage",
+            CHROMIUM, "--headless", *_SANDBOX, *_LEAN, "--hide-scrollbars", "--disable-gpu", "--disable-dev-shm-usage",
             "--remote-debugging-pipe", f"--user-data-dir={profile}", f"--window-size={width},900", "about:blank",
         ]  # fmt: skip
         # Chromium reads from descriptor 3 and writes to descriptor 4.

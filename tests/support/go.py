@@ -18,8 +18,8 @@ def build_go_program(name: str, command: list[str], folder: Path = ROOT) -> str:
         pytest.skip("Go is not installed")
     target = ROOT / "build"
     target.mkdir(exist_ok=True)
-    # Test processes that build the same program at the same time would each compile all of it.
-    with open(target / f"{name}.lock", "w") as lock:
+    # Concurrent builds would each compile the packages that they share.
+    with open(target / "go.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         ended = subprocess.run(
             command, cwd=folder, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False

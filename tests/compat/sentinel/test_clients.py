@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from tests.compat.sentinel.clients.building import MAVEN, NPM, build
+from tests.support.go import build_go_program
 from tests.support.processes import QUICK_JAVA, ServerProcess, wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, client, why_no
 
@@ -25,7 +26,7 @@ WRITES = 200
 
 
 def go_redis() -> list[str]:
-    return [str(build("go", ["go", "install", "."]) / "sentinelgo")]
+    return [build_go_program("sentinelgo", ["go", "install", "."], Path(__file__).with_name("clients") / "go")]
 
 
 def ioredis() -> list[str]:

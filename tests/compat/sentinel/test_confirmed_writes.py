@@ -28,6 +28,7 @@ from pathlib import Path
 
 import pytest
 from tests.compat.sentinel.clients.building import MAVEN, NPM, build
+from tests.support.go import build_go_program
 from tests.support.processes import QUICK_JAVA, ROOT, free_ports, wait_until
 from tests.support.redis import MASTER_NAME, STRICT, VALKEY, DataServer, Fleet
 from tests.support.snippets import snippet
@@ -44,7 +45,7 @@ BEFORE_REPLY, BEFORE_WAIT, DURING_WAIT = BREAKS = ("before-reply", "before-wait"
 
 def go_redis() -> list[str]:
     files = {"confirm/recipe.go": snippet(PAGE, "ConfirmedWriter", "go")}
-    return [str(build("go", ["go", "build", "-o", "main", "./confirm"], name="confirm", files=files) / "main")]
+    return [build_go_program("confirm", ["go", "install", "./confirm"], build("go", name="confirm", files=files))]
 
 
 def ioredis() -> list[str]:

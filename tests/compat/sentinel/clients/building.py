@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from tests.support.processes import ROOT
+from tests.support.processes import QUICK_JAVA, ROOT
 
 MAVEN = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"]
 NPM = ["npm", "ci", "--no-audit", "--no-fund"]
@@ -22,12 +22,11 @@ def build(folder: str, *commands: list[str], name: str = "sentinel", files: Mapp
     shutil.copytree(Path(__file__).with_name(folder), target, dirs_exist_ok=True)
     for path, text in (files or {}).items():
         (target / path).write_text(text)
+    environment = {**os.environ, "MAVEN_OPTS": " ".join(QUICK_JAVA)}
     for command in commands:
         if shutil.which(command[0]) is None:
             pytest.skip(f"{command[0]} is not installed")
-        ended = subprocess.run(
-            command, cwd=target, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False
-        )
+        ended = subprocess.run(command, cwd=target, env=environment, capture_output=True, text=True, check=False)
         if ended.returncode:
             pytest.skip(f"the {folder} client cannot be built here: {(ended.stderr or ended.stdout).strip()[-300:]}")
     return target
