@@ -70,10 +70,6 @@ def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield Broker(node.address, secure, folder / "ca.pem", Holder(authority, folder, "client"))
 
 
-on_apache_in_ci = pytest.mark.parametrize("broker", [OURS, APACHE], indirect=True)
-"""Marks the tests that CI also runs on Apache Kafka. ``make soak`` runs the others there."""
-
-
 @pytest.fixture
 def quorate(broker: Broker) -> Commands:
     return Commands("--address", broker.address, "--timeout", str(TIMEOUT_S))
@@ -113,7 +109,6 @@ def succeeds(action: Callable[[], object]) -> bool:
     return True
 
 
-@on_apache_in_ci
 def test_topic_is_created_described_listed_and_deleted(broker: Broker, quorate: Commands) -> None:
     assert quorate.output("topic", "create", "life", "-p", "2", "-c", "retention.ms=60000") == b"created topic life\n"
     admin = AdminClient({"bootstrap.servers": broker.address})
@@ -298,7 +293,6 @@ def test_topic_is_altered(broker: Broker, quorate: Commands) -> None:
     assert quorate.error("topic", "alter", "absent", "-p", "2") == "topic absent does not exist"
 
 
-@on_apache_in_ci
 def test_offsets_are_reset(broker: Broker, quorate: Commands) -> None:
     quorate.output("topic", "create", "replay", "-p", "2")
     producer = producer_of(broker)

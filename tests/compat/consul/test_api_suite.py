@@ -41,15 +41,6 @@ EXPECTED_FAILURES = {
     "TestAPI_AgentService": "it expects the literal ContentHash, which Consul computes from its own Go structures",
 }
 """The reason for each applicable test that fails."""
-SLICE = [
-    f"TestAPI_{name}"
-    for name in (
-        *("ACLToken_CreateReadDelete", "AgentServices", "AgentChecks", "CatalogRegistration", "ClientPutGetDelete"),
-        *("ClientTxn", "EventFireList", "HealthService", "LockLockUnlock", "OperatorRaftGetConfiguration"),
-        *("PreparedQuery", "SemaphoreAcquireRelease", "SessionCreateDestroy", "Snapshot", "StatusLeader"),
-    )
-]
-"""The tests that CI runs, at least one for each group of endpoints."""
 NEWEST_NOT_APPLICABLE = {
     **NOT_APPLICABLE,
     "they start no agent": NOT_APPLICABLE["they start no agent"].removeprefix("ACLBootstrap|")
@@ -115,17 +106,14 @@ def run_test(command: list[str], folder: Path) -> str:
         return f"exit status {process.returncode}: {out.read().decode(errors='replace')}" if process.wait() else ""
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(2400)
-@pytest.mark.parametrize(
-    "whole", [pytest.param(False, id="slice"), pytest.param(True, id="all", marks=pytest.mark.soak)]
-)
-def test_hashicorps_api_tests(whole: bool, tmp_path: Path, namespace: list[str], report: list[str]) -> None:
+def test_hashicorps_api_tests(tmp_path: Path, namespace: list[str], report: list[str]) -> None:
     build = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "consul-api.test"), MODULE]
     suite = build_go_program("consul-api.test", build, Path(__file__).parent / "apitests")
     names = applicable_tests(suite, NOT_APPLICABLE)
     assert len(names) == APPLICABLE
-    assert set(SLICE) <= set(names)
-    run_suite([*namespace, suite], names if whole else SLICE, EXPECTED_FAILURES if whole else {}, tmp_path, report)
+    run_suite([*namespace, suite], names, EXPECTED_FAILURES, tmp_path, report)
 
 
 @pytest.mark.soak

@@ -415,6 +415,7 @@ def test_transactions_with_each_library(
         reader.close()
 
 
+@pytest.mark.soak
 def test_lag_exporter_requests(cluster: Cluster, admin: AdminClient) -> None:
     """The program sends the requests of kafka_exporter and Burrow through Sarama, the library that they use."""
     program = build_go_program("kafkalag", ["go", "install", "."], Path(__file__).with_name("kafkalag"))

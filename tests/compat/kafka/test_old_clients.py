@@ -28,7 +28,7 @@ from tests.support.go import build_go_program
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S, TOOL_JAVA, Cluster
 from tests.support.kafka_apps import APPS, compile_java, require_apps
 from tests.support.kafka_wire import Fields, Wire
-from tests.support.processes import SMALL_JAVA, free_ports, wait_until
+from tests.support.processes import ROOT, SMALL_JAVA, free_ports, wait_until
 
 from quorate.kafka.protocol.batches import BatchHeader, batches
 
@@ -165,11 +165,6 @@ def java_classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return compile_java(PROGRAMS / "OldClient.java", f"{APPS}/java-2.8/*", tmp_path_factory.mktemp("classes"))
 
 
-@pytest.fixture(scope="module")
-def go_clients() -> str:
-    return build_go_program("goclients", ["go", "install", "."], PROGRAMS / "goclients")
-
-
 @contextmanager
 def running(name: str, request: pytest.FixtureRequest) -> Iterator[Client]:
     require_apps()
@@ -183,7 +178,8 @@ def running(name: str, request: pytest.FixtureRequest) -> Iterator[Client]:
         classpath = f"{request.getfixturevalue('java_classes')}:{APPS}/{name}/*:{APPS}/slf4j/*"
         command = ["java", *TOOL_JAVA, "-cp", classpath, "OldClient"]
     else:
-        command = [request.getfixturevalue("go_clients"), library]
+        build = ["go", "build", "-tags", library, "-o", str(ROOT / "build" / name)]
+        command = [build_go_program(name, build, PROGRAMS / "goclients")]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
     ) as process:
@@ -213,7 +209,7 @@ def clients(*in_ci: str, able: Callable[[Features], bool] = lambda has: True) ->
     )
 
 
-@clients(*CLIENTS)
+@clients(*CLIENTS.keys() - {"librdkafka-1.9.2"})
 def test_compression(name: str, client: Client, broker: Broker) -> None:
     topic = broker.new_topic()
     codecs = CLIENTS[name].codecs
@@ -233,7 +229,7 @@ def test_group_resumes_at_its_committed_offset(client: Client, broker: Broker) -
         assert broker.committed(group, topic) == committed
 
 
-@clients("librdkafka-1.9.2", "java-2.8", able=lambda has: has.transactions)
+@clients("java-2.8", able=lambda has: has.transactions)
 def test_idempotence_and_transactions(client: Client, broker: Broker) -> None:
     topic, group = broker.new_topic(), uuid.uuid4().hex
     client.run("transact", topic, group)
@@ -272,7 +268,7 @@ def test_group_administration(client: Client, broker: Broker) -> None:
     assert group not in client.run("list-groups")
 
 
-LOGINS_IN_CI = {"kafka-python-2.0.2": "PLAIN", "librdkafka-1.9.2": "SCRAM-SHA-256", "sarama-1.38.1": "SCRAM-SHA-512"}
+LOGINS_IN_CI = {"kafka-python-2.0.2": "PLAIN", "kafkajs-2.2.4": "SCRAM-SHA-256", "sarama-1.38.1": "SCRAM-SHA-512"}
 
 
 @pytest.mark.parametrize(

@@ -45,10 +45,6 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         yield started
 
 
-on_apache_in_ci = pytest.mark.parametrize("cluster", [OURS, APACHE], indirect=True)
-"""Marks the tests that CI also runs on Apache Kafka. ``make soak`` runs the others there."""
-
-
 class Shop:
     """A topic and a decision log, with any number of coordinators."""
 
@@ -182,7 +178,6 @@ def sweep(shop: Shop) -> Any:
     return reports[-1]
 
 
-@on_apache_in_ci
 def test_records_arrive_as_sent(shop: Shop) -> None:
     with shop.coordinator().transaction() as tx:
         events = tx.enlist("events")
@@ -307,7 +302,6 @@ def test_terminated_id_does_not_abort_the_next_transaction(shop: Shop, monkeypat
     assert shop.values() == ["a"] * 3
 
 
-@on_apache_in_ci
 def test_another_coordinator_commits(shop: Shop) -> None:
     tx, decision = shop.decided("a", "b", "c")
     sweep(shop)
@@ -435,7 +429,6 @@ def test_unknown_outcome_stays_unknown_after_it_is_acknowledged(shop: Shop, monk
     assert (branch.outcome, branch.entry) == (Outcome.UNKNOWN, None)
 
 
-@on_apache_in_ci
 def test_offsets_commit_with_the_events(shop: Shop) -> None:
     topic, coordinator, consumer = shop.inputs(2), shop.coordinator(), shop.consumer()
     consumer.subscribe([topic])

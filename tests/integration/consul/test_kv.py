@@ -250,6 +250,7 @@ def test_go_client(cluster: RegistryService) -> None:
 
 
 @pytest.mark.compat
+@pytest.mark.soak
 def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path: Path) -> None:
     """The real consul-template reads with ``?stale`` and blocks on a key, on a folder's keys and on a subtree."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])

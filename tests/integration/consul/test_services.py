@@ -101,6 +101,7 @@ def test_write_is_visible_on_the_next_member(members: list[consul.Consul]) -> No
 
 
 @pytest.mark.compat
+@pytest.mark.soak
 def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path) -> None:
     """The real consul-template lists services and watches the healthy instances of one."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
@@ -137,6 +138,7 @@ def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: 
 
 @pytest.mark.compat
 @pytest.mark.parametrize("api", ["consul", "eureka"])
+@pytest.mark.soak
 def test_prometheus_discovers_targets(
     api: str, members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path
 ) -> None:

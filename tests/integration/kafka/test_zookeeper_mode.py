@@ -142,7 +142,8 @@ def deployment(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Deplo
 
 
 APACHE = pytest.param(
-    True, marks=[pytest.mark.compat, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
+    True,
+    marks=[pytest.mark.compat, pytest.mark.soak, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())],
 )
 
 

@@ -1,3 +1,5 @@
+//go:build librdkafka
+
 package main
 
 import (
@@ -127,4 +129,8 @@ func (c *librdkafkaClient) administer(command string, words []string) []string {
 		panic("unknown command " + command)
 	}
 	return nil
+}
+
+func newClient() client {
+	return &librdkafkaClient{}
 }

@@ -1,7 +1,6 @@
 // Command goclients runs the commands of test_old_clients.py with Sarama 1.38 or librdkafka 1.9.
 //
-//	goclients sarama
-//	goclients librdkafka
+// The build tag sarama or librdkafka selects the library.
 package main
 
 import (
@@ -58,10 +57,7 @@ func respond(c client, words []string) {
 }
 
 func main() {
-	var c client = &librdkafkaClient{}
-	if os.Args[1] == "sarama" {
-		c = &saramaClient{}
-	}
+	c := newClient()
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		respond(c, strings.Fields(lines.Text()))
 	}

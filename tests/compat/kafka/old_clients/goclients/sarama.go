@@ -1,3 +1,5 @@
+//go:build sarama
+
 package main
 
 import (
@@ -154,4 +156,8 @@ func (c *saramaClient) administer(command string, words []string) []string {
 		panic("unknown command " + command)
 	}
 	return nil
+}
+
+func newClient() client {
+	return &saramaClient{}
 }
