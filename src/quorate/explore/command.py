@@ -50,6 +50,10 @@ class Command:
                         outcome = Ending.ASSERTION_FAILED
                     elif pattern:
                         outcome = Ending.STALLED if status is None else Ending.ERROR
+                    # Behind a launcher such as `go test`, the test is a child too, and can be killed.
+                    killed = fired and rule and rule["action"] == "kill_client"
+                    if killed and outcome is Ending.UNCLASSIFIED and failures.reports_a_kill(status, output):
+                        outcome = Ending.NOT_RESTARTED
                     return Run(outcome, failure, requests, fired, duration, None, process.pid)
             parts.control.request("remove_rules", id=None)
             return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)

@@ -71,6 +71,15 @@ _NO_ERROR: Final = re.compile(
     r"|\A---- (\S+) (?s:.*)^thread '\1'.*\n(?!called `Result::unwrap)|value: (?:Any \{|JoinError::Panic)",
     re.MULTILINE,
 )
+_KILLED: Final = re.compile(
+    # go test and go run; node:test, with the reporters tap and spec; Jest
+    r"^signal: killed\n(?:FAIL\t|\Z)|^ *signal: 'SIGKILL'\n *error: 'test failed'$|^✖ .*\n  'test failed'$"
+    r"|jest worker process .* signal=SIGKILL"
+    # cargo; Maven; Gradle; make; pytest-xdist
+    r"|^ +process didn't exit successfully: .*\(signal: 9,|Process Exit Code: 137$|'Gradle Test Executor .* value 137"
+    r"|^make\S*: \*\*\* .* (?:Killed|Error 137)$|worker '\w+' crashed while running",
+    re.MULTILINE,
+)
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
 _GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
@@ -162,6 +171,11 @@ def verdict(status: int | None, output: str, evidence: tuple[Ending, str] | None
         return evidence or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
     ending = f"Signal {-status} ended it." if status < 0 else f"It exited with {status}."
     return evidence or (Ending.UNCLASSIFIED, f"{tail(output)}\n{ending}".lstrip())
+
+
+def reports_a_kill(status: int | None, output: str) -> bool:
+    """Return whether a launcher says that SIGKILL has ended its child. One that passes on -9 exits with 247."""
+    return status in (-9, 128 + 9, 256 - 9) or bool(_KILLED.search(output))
 
 
 def head(text: str) -> str:

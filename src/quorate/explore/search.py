@@ -211,8 +211,7 @@ class _Search:
         if not run.fired and fault.earlier:
             return self._try(fault._replace(skip=fault.earlier[0], earlier=fault.earlier[1:]))
         later = list(dropwhile(lambda request: not request.fault, run.requests))
-        if later and run.outcome in (Ending.ERROR, Ending.UNCLASSIFIED):
-            # Behind a launcher such as `go test`, the test is a child too, and can be killed.
+        if later and run.outcome is Ending.ERROR:  # Any other failure may be a wrong outcome, and must stay.
             if fault.kind in plan.KILLS and all(request.pid == later[0].pid for request in later):
                 return Trial(fault, run._replace(outcome=Ending.NOT_RESTARTED))
             # The retries wait behind a late response, so all of them may time out. Release it at the first.

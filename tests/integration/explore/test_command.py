@@ -103,6 +103,16 @@ def test_a_test_that_cannot_be_searched(script: str, text: str, tmp_path: Path) 
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize(("ending", "status", "verdict"), [("$s", 0, "not restarted"), ("1", 3, "not classified")])
+def test_only_the_launcher_can_excuse_a_failure_after_a_kill(ending: str, status: int, verdict: str) -> None:
+    # The second request stands for a worker that outlives the test.
+    script = f'"$0" -c "$1"; s=$?; [ $s = 137 ] || exit 0; [ {ending} = 1 ] || "$0" -c "$1"; exit {ending}'
+    done = explore("--services=consul=1", "--late=0.1", "--", "sh", "-c", script, sys.executable, ONE_WRITE)
+    assert done.returncode == status, done
+    assert f"{verdict}: 2" in done.stdout
+
+
+@pytest.mark.soak
 def test_a_failed_assertion_counts_before_a_reset_and_a_hang(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(RESETS_OR_HANGS)
     options = ("--services=redis=1", "--late=0.1", "--limit=20")

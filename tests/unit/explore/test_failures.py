@@ -81,3 +81,28 @@ def test_a_java_message_of_several_lines_is_shown_and_hides_no_cause() -> None:
 
 def test_a_java_stack_trace_may_be_that_of_a_worker() -> None:
     assert classify('Exception in thread "main" java.lang.AssertionError\n', alone=False)[0] is Ending.UNCLASSIFIED
+
+
+@pytest.mark.parametrize(
+    ("status", "output"),
+    [
+        (137, ""),
+        (-9, ""),
+        (1, "signal: killed\nFAIL\tpay\t0.011s\n"),
+        (1, "  exitCode: ~\n  signal: 'SIGKILL'\n  error: 'test failed'\n"),
+        (1, "test at a.test.mjs:1:1\n✖ a.test.mjs (419.714241ms)\n  'test failed'\n"),
+        (101, "  process didn't exit successfully: `pay-1f` (signal: 9, SIGKILL: kill)\n"),
+        (1, "[ERROR] Process Exit Code: 137\n"),
+        (2, "make: *** [Makefile:2: test] Killed\n"),
+        (2, "make: *** [Makefile:4: test] Error 137\n"),
+    ],
+)
+def test_a_launcher_reports_that_the_test_was_killed(status: int, output: str) -> None:
+    assert failures.reports_a_kill(status, output)
+
+
+@pytest.mark.parametrize(
+    "output", ["Killed\n", "signal: killed\n--- FAIL: TestPay (0.00s)\n", "worker: SIGKILL, 137\n"]
+)
+def test_a_killed_worker_is_no_killed_test(output: str) -> None:
+    assert not failures.reports_a_kill(1, output)

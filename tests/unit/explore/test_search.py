@@ -136,19 +136,29 @@ def test_a_failure_that_is_not_classified_is_no_clean_result() -> None:
     assert ElementTree.fromstring(report.junit(result))[0].get("errors") == "2"
 
 
+class Retrying:
+    """A test that retries after each second. It has one outcome if a response outlasts all retries, and one if not."""
+
+    name = "test"
+
+    def __init__(self, held: Ending, released: Ending) -> None:
+        self.held, self.released = held, released
+
+    def run(self, rule: RuleFields | None, limit: float) -> Run:
+        first = request("setData", "/a")
+        if not rule or "ms" not in rule:
+            return Run(Ending.PASSED, "", [first], bool(rule), pid=TEST)
+        requests = [first._replace(fault="delay_response"), first._replace(time=1), first._replace(time=2)]
+        return Run(self.held if int(str(rule["ms"])) > 3000 else self.released, "", requests, True)
+
+
 def test_a_late_response_that_outlasts_all_retries_is_tried_until_the_first() -> None:
-    class Retrying:
-        name = "test"
-
-        def run(self, rule: RuleFields | None, limit: float) -> Run:
-            first = request("setData", "/a")
-            if not rule or "ms" not in rule:
-                return Run(Ending.PASSED, "", [first], bool(rule), pid=TEST)
-            requests = [first._replace(fault="delay_response"), first._replace(time=1), first._replace(time=2)]
-            return Run(Ending.ERROR if int(str(rule["ms"])) > 3000 else Ending.ASSERTION_FAILED, "", requests, True)
-
-    (finding,) = search(Retrying(), Options(), print).findings
+    (finding,) = search(Retrying(Ending.ERROR, Ending.ASSERTION_FAILED), Options(), print).findings
     assert finding.trial.fault.rule["ms"] == 1100
+
+
+def test_a_shorter_delay_hides_no_failure_that_is_not_classified() -> None:
+    assert search(Retrying(Ending.UNCLASSIFIED, Ending.PASSED), Options(), print).status == 3
 
 
 def test_a_failure_that_does_not_recur_is_no_finding() -> None:
@@ -224,12 +234,19 @@ def test_the_runs_before_an_interruption_are_kept(action: str) -> None:
     assert "The search was interrupted." in report.render(result)
 
 
-@pytest.mark.parametrize(("sender", "verdict"), [(WORKER, "not restarted"), (WORKER + 1, "not classified")])
-def test_a_kill_that_ends_the_test_prevents_no_other_kill(sender: int, verdict: str) -> None:
+@pytest.mark.parametrize(
+    ("outcome", "sender", "verdict"),
+    [
+        (Ending.ERROR, WORKER, "not restarted"),
+        (Ending.ERROR, WORKER + 1, "error surfaced"),
+        (Ending.UNCLASSIFIED, WORKER, "not classified"),  # After a dual write, the new worker has nothing to send.
+    ],
+)
+def test_a_kill_that_ends_the_test_prevents_no_other_kill(outcome: Ending, sender: int, verdict: str) -> None:
     def behavior(rule: RuleFields) -> Ending:
         if rule.get("action") != "kill_client":
             return Ending.PASSED
-        return Ending.ASSERTION_FAILED if rule.get("skip") else Ending.UNCLASSIFIED
+        return Ending.ASSERTION_FAILED if rule.get("skip") else outcome
 
     subject = Scripted(behavior, pid=WORKER)
     subject.requests = [subject.requests[0]._replace(fault="kill_client"), request("setData", "/a", pid=sender)]
