@@ -103,7 +103,7 @@ def credentials(layout: MemberLayout, service: str = "sentinel") -> dict[str, st
 
 
 LOGIN = ProbeLogin(
-    lambda password: f"*2\r\n$4\r\nAUTH\r\n${len(password)}\r\n{password}\r\n".encode(),
+    lambda password: b"*2\r\n$4\r\nAUTH\r\n$%d\r\n%b\r\n" % (len(password.encode()), password.encode()),
     lambda response: response.partition(b"\r\n")[2],
 )
 
