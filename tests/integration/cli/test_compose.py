@@ -52,15 +52,15 @@ services:
   replica:
     image: bitnami/redis
     environment:
-      {REDIS_REPLICATION_MODE: slave, REDIS_MASTER_HOST: master, REDIS_PASSWORD: a b, REDIS_MASTER_PASSWORD: a b}
+      {REDIS_REPLICATION_MODE: slave, REDIS_MASTER_HOST: master, REDIS_PASSWORD: ä b, REDIS_MASTER_PASSWORD: ä b}
   master:
     image: docker.io/library/redis:7
     command: sh -c 'exec redis-server --requirepass "$$SECRET"'
-    environment: {SECRET: a b}
+    environment: {SECRET: ä b}
     ports: ["${ONE:-6379}:6379"]
   sentinel:
     image: bitnami/redis-sentinel
-    environment: [REDIS_MASTER_HOST=master, REDIS_MASTER_SET=shop, REDIS_SENTINEL_QUORUM=1, REDIS_MASTER_PASSWORD=a b]
+    environment: [REDIS_MASTER_HOST=master, REDIS_MASTER_SET=shop, REDIS_SENTINEL_QUORUM=1, REDIS_MASTER_PASSWORD=ä b]
     ports: ["${TWO:-26379}:26379"]
 """
 KAFKA_CLIENT = """
@@ -75,11 +75,12 @@ kazoo.client.KazooClient(f"127.0.0.1:{zoo}").start(100)
 REDIS_CLIENT = """
 import os, sys, redis
 one, two, _ = map(int, sys.argv[1:])
-sentinel = redis.Sentinel([("127.0.0.1", two)], password="a b", socket_timeout=100)
+sentinel = redis.Sentinel([("127.0.0.1", two)], password="ä b", socket_timeout=100)
 assert sentinel.discover_master("shop")[1] == one and sentinel.master_for("shop").set("key", 1)
-assert (os.environ["REDIS_SENTINEL_MASTER"], os.environ["REDIS_PASSWORD"]) == ("shop", "a b")
+assert (os.environ["REDIS_SENTINEL_MASTER"], os.environ["REDIS_PASSWORD"]) == ("shop", "ä b")
 """
 REDIS_DEFAULTS = {"appendonly": "no", "save": "3600 1 300 100 60 10000"}
+DEFAULTS = {"redis": REDIS_DEFAULTS, "zookeeper": {"tickTime": "2000", "maxSessionTimeout": "40000"}}
 
 Translate = Callable[..., argparse.Namespace]
 
@@ -112,7 +113,7 @@ def test_brokers_in_zookeeper_mode_become_one_cluster(translate: Translate, caps
     found = translate(BROKERS)
     assert (found.services, found.advertise) == ("zookeeper=1,kafka=2", "localhost")
     assert found.port == {"zookeeper/1": 2181, "kafka/1": 9092, "kafka/2": 9094}
-    assert found.set["zookeeper"] == {"tickTime": "700"}
+    assert found.set["zookeeper"] == {"tickTime": "700", "maxSessionTimeout": "14000"}
     assert found.set["kafka"] == {
         "allow.everyone.if.no.acl.found": "true",
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -250,7 +251,10 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
         ("{a: {image: apache/kafka, environment: [KAFKA_LISTENERS=SSL://a:1, KAFKA_INTER_BROKER_LISTENER_NAME=SSL,"
          " 'KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,CONTROLLER:PLAINTEXT']}}", "a: the listener SSL uses SSL"),
         ("{a: {image: zookeeper, volumes: ['./z:/conf/zoo.cfg']}}", "/conf/zoo.cfg is not carried out"),
-        ("{a: {image: bitnami/zookeeper, environment: {ZOO_ENABLE_AUTH: yes}}}", "ZOO_ENABLE_AUTH"),
+        ("{a: {image: bitnami/zookeeper, environment: {ZOO_ENABLE_AUTH: yes}}}", "a: it uses logins.*--security"),
+        ("{a: {image: zookeeper, environment: [JVMFLAGS=-Djava.security.auth.login.config=/j]}}", "--security"),
+        ("{a: {image: redis, command: [sh, -c, \"redis-server --requirepass 'a$$b'\"]}}", "its script is not run"),
+        ("{a: {image: redis, command: sh -c 'redis-server --requirepass $$P', environment: {P: 'a\\b'}}}", "script"),
         ("{a: {image: redis, command: redis-server --aclfile /users}}", "aclfile is not carried out"),
         ("{a: {image: redis, command: redis-server /etc/redis.conf}}", "/etc/redis.conf is not mounted"),
         ("{a: {image: redis, command: sh -c 'cd / && redis-server'}}", "its script is not run"),
@@ -278,7 +282,7 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
         ("{a: {image: consul, command: agent -https-port 8501}}", "ports.https is not carried out"),
         ("{a: {image: redis, command: sh -c 'redis-server --requirepass $$0' x}}", "its script is not run"),
         ("{a: {image: redis, ports: ['1:6379:6379']}}", "invalid port '1:6379:6379'"),
-        ("{a: {image: redis, command: '--requirepass ${NO_SUCH_PASSWORD}'}}", "requirepass has 0 values"),
+        ("{a: {image: redis, command: '--requirepass ${NO_SUCH_PASSWORD}'}}", "0 values.*NO_SUCH_PASSWORD is not"),
         ("{a: {image: postgres}}", "no service has a known image"),
         ("[", r"compose.yml:1: invalid YAML"),
         ("[]", "expected a compose file"),
@@ -321,7 +325,7 @@ def test_what_is_not_known_to_be_harmless_needs_an_option(
     with pytest.raises(UsageError, match=f"a: {name}.* is not carried out.* --compose-ignore {name}$"):
         translate(text)
     found = translate(text, f"--compose-ignore=other,{name}").set
-    assert all(settings == REDIS_DEFAULTS for service, settings in found.items() if service != "kafka")
+    assert all(settings == DEFAULTS[service] for service, settings in found.items() if service != "kafka")
     assert f"warning: a: {name} is ignored" in capsys.readouterr().err
 
 
@@ -366,6 +370,46 @@ def test_variables_of_another_image_have_no_effect(
     assert capsys.readouterr().err.count("has no effect, because this image does not read it") == 3
 
 
+def test_bitnami_reads_only_its_aliases_of_plain_variables(
+    translate: Translate, capsys: pytest.CaptureFixture[str]
+) -> None:
+    variables = "[KAFKA_NUM_PARTITIONS=3, KAFKA_MAX_MESSAGE_BYTES=5000, KAFKA_LOG_CLEANUP_POLICY=compact]"
+    found = translate(f"services: {{a: {{image: bitnami/kafka, environment: {variables}}}}}").set["kafka"]
+    assert (found["num.partitions"], found["message.max.bytes"]) == ("3", "5000")
+    assert "log.cleanup.policy" not in found
+    assert "KAFKA_LOG_CLEANUP_POLICY has no effect, because this image does not read it" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("image", "port", "tick", "longest_session"),
+    [
+        ("zookeeper", 2181, "30000", "600000"),
+        ("bitnami/zookeeper", 2181, "30000", "90000"),
+        ("confluentinc/cp-zookeeper", 32181, "200", "4000"),
+        ("wurstmeister/zookeeper", 2181, "2000", "40000"),
+    ],
+)
+def test_image_decides_which_variables_configure_zookeeper(
+    translate: Translate, image: str, port: int, tick: str, longest_session: str
+) -> None:
+    variables = {"ZOO_MY_ID": 1, "ZOO_TICK_TIME": 30000, "ZOO_MAX_SESSION_TIMEOUT": 90000}
+    variables |= {"ZOOKEEPER_CLIENT_PORT": 32181, "ZOOKEEPER_TICK_TIME": 200}
+    service = {"image": image, "ports": ["2181:2181", "32181:32181"], "environment": variables}
+    found = translate(yaml.safe_dump({"services": {"a": service}}), "--compose-ignore=ZOO_MAX_SESSION_TIMEOUT")
+    assert found.port == {"zookeeper/1": port}
+    assert found.set["zookeeper"] == {"tickTime": tick, "maxSessionTimeout": longest_session}
+
+
+def test_zookeeper_gets_the_properties_of_containers(translate: Translate) -> None:
+    text = "services: {a: {image: zookeeper, environment: [JVMFLAGS=-Dznode.container.checkIntervalMs=100]}}"
+    assert translate(text).set["zookeeper"]["znode.container.checkIntervalMs"] == "100"
+
+
+def test_another_node_name_is_reported(translate: Translate, capsys: pytest.CaptureFixture[str]) -> None:
+    translate("services: {a: {image: consul, command: agent -dev -node=first}}")
+    assert "warning: a: its name is node-1, not first" in capsys.readouterr().err
+
+
 def test_consul_datacenters_are_not_merged(translate: Translate) -> None:
     found = translate("services: {a: {image: consul}, b: {image: consul, command: agent -dev -datacenter dc2}}")
     assert (found.services, found.set) == ("consul=1", {})
@@ -394,14 +438,19 @@ def test_our_own_files(translate: Translate, name: str, services: str) -> None:
     assert (found.services, len(found.port)) == (services, 3)
 
 
-def test_brokers_with_one_controller_are_one_cluster(translate: Translate) -> None:
-    def node(number: int, role: str, listener: str) -> dict[str, object]:
-        values = {"NODE_ID": number, "PROCESS_ROLES": role, "LISTENERS": f"{listener}://:9092"}
+def test_brokers_get_the_settings_of_their_controller(translate: Translate) -> None:
+    def node(number: int, role: str, listener: str, **more: int) -> dict[str, object]:
+        values = {"NODE_ID": number, "PROCESS_ROLES": role, "LISTENERS": f"{listener}://:9092", **more}
         values |= {"CONTROLLER_QUORUM_VOTERS": "3@c:9092", "CONTROLLER_LISTENER_NAMES": "CONTROLLER"}
         return {"image": "apache/kafka", "environment": {f"KAFKA_{name}": value for name, value in values.items()}}
 
-    nodes = node(1, "broker", "PLAINTEXT"), node(2, "broker", "PLAINTEXT"), node(3, "controller", "CONTROLLER")
-    assert translate(yaml.safe_dump({"services": dict(zip("abc", nodes, strict=True))})).services == "kafka=2"
+    nodes = {"a": node(1, "broker", "PLAINTEXT"), "b": node(2, "broker", "PLAINTEXT")}
+    nodes["c"] = node(3, "controller", "CONTROLLER", NUM_PARTITIONS=6)
+    found = translate(yaml.safe_dump({"services": nodes}))
+    assert (found.services, found.set["kafka"]["num.partitions"]) == ("kafka=2", "6")
+    nodes["a"] = node(1, "broker", "PLAINTEXT", NUM_PARTITIONS=5)
+    with pytest.raises(UsageError, match=r"a: num.partitions \(.* has another value\)"):
+        translate(yaml.safe_dump({"services": nodes}))
 
 
 @pytest.mark.slow

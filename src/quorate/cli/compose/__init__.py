@@ -27,7 +27,8 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     proxied = up_options.upstream(arguments)
     chosen = up_options.services(arguments) if arguments.services else {}
     skipped: dict[str, str] = {}
-    groups = _groups(_servers(path, set(chosen or SERVICES) - set(proxied), skipped), skipped)
+    servers = list(_servers(path, set(chosen or SERVICES) - set(proxied), skipped))
+    groups = _groups(_without_controllers(servers, skipped), skipped)
     _check_master(groups, skipped, path)
     counts = {name: chosen.get(name) or arguments.nodes or len(group) for name, group in groups.items()}
     settings = [f"{name}.{key}={text}" for name, group in groups.items() for key, text in _settings(group).items()]
@@ -49,7 +50,20 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     return topics
 
 
-def _groups(servers: Iterator[images.Server], skipped: dict[str, str]) -> _Groups:
+def _without_controllers(servers: list[images.Server], skipped: dict[str, str]) -> list[images.Server]:
+    """Move the settings of separate controllers to their brokers. They decide, for example, a new topic's defaults."""
+    others = [each for each in servers if each.port or each.service != "kafka"]
+    for container, service, _, settings, cluster, *_ in [each for each in servers if each not in others]:
+        skipped[container.name] = "each broker is also a controller, with its settings"
+        for broker in [each for each in others if (each.service, each.cluster) == (service, cluster)]:
+            broker.container.unread |= container.unread
+            for key, value in settings.items():
+                if not re.fullmatch(SERVICES[service].managed, key) and broker.settings.setdefault(key, value) != value:
+                    broker.container.unread[key] = f"{key} ({container.name} has another value)"
+    return others
+
+
+def _groups(servers: list[images.Server], skipped: dict[str, str]) -> _Groups:
     """Return the members of each service's first cluster. The master is the first Redis server."""
     groups: _Groups = {}
     for server in servers:
@@ -176,6 +190,8 @@ def _settings(group: list[images.Server]) -> dict[str, str]:
     for number, (container, _, _, own, *_) in enumerate(group, 1):
         if (own_id := own.get("broker.id") or own.get("node.id")) and own_id != str(number):
             container.warnings.append(f"its id is {number}, not {own_id}")
+        if own.get("node_name", name := f"node-{number}") != name:
+            container.warnings.append(f"its name is {name}, not {own['node_name']}")
         for key, value in own.items():
             if re.fullmatch(service.managed, key) or key in accepted or key in container.unread:
                 continue

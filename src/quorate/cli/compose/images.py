@@ -28,6 +28,15 @@ _JAVA_START = (
 _JAVA_MOUNTS = r".*/((tools-)?log4j2?|logback|client|consumer|producer)\.\w+|/(etc/(kafka|zookeeper)|run)/secrets.*"
 _KAFKA_READERS = {"KAFKA_CREATE_TOPICS": "wurstmeister", "CREATE_TOPICS": "debezium", r"KAFKA_CFG_\w+": "bitnami"}
 """The variables that only one of the original images reads."""
+_BITNAMI_KAFKA_ALIASES = (
+    r"(advertised\.)?listeners|listener\.security\.protocol\.map|inter\.broker\.listener\.name|(broker|node)\.id"
+    r"|process\.roles|controller\.quorum\.voters|(auto\.create\.topics|delete\.topic)\.enable|message\.max\.bytes"
+    r"|log\.(dirs|flush\.interval\.\w+|retention\.(bytes|hours)|segment\.bytes)|socket\.(\w+\.buffer|request\.max)\.bytes"
+    r"|num\.(partitions|(io|network|recovery)\.threads.*)|(default|offsets\.topic)\.replication\.factor"
+    r"|transaction\.state\.log\.(min\.isr|replication\.factor)|zookeeper\.connect(ion\.timeout\.ms)?"
+)
+"""The only settings that Bitnami's image also takes from a variable without ``CFG_``."""
+_USE_SECURITY = "ignoring that would be unsafe, so use --security instead of the file"
 _ZOOKEEPER_VARIABLES = (
     r"(KAFKA_)?JMX\w+|ZOO(KEEPER)?_((CLIENT_)?PORT(_NUMBER)?|TICK_TIME|(INIT|SYNC)_LIMIT|((MY|SERVER)_)?ID|HEAP_SIZE"
     r"|LOG_(DIR|FILE|LEVEL)|(TOOLS_)?LOG4J_\w+|SASL_ENABLED)"
@@ -63,7 +72,10 @@ _BITNAMI = {
 
 
 class Server(NamedTuple):
-    """A member of ``service`` on the container's ``port``. Members of one cluster have the same ``cluster``."""
+    """A member of ``service`` on the container's ``port``. Members of one cluster have the same ``cluster``.
+
+    A separate controller of Kafka has the port 0.
+    """
 
     container: Container
     service: str
@@ -84,12 +96,30 @@ def _check_java(container: Container, handled: str, harmless: str = "") -> None:
         unread.check(container, ["command"])
 
 
+def _original(container: Container) -> str:
+    """Return the name of the image, or "" for one of Quorate's, which read the variables of all originals."""
+    return "" if re.search(r"quorate-(kafka|zookeeper)", container.image) else container.image
+
+
+def _is_kafka_setting(key: str) -> bool:
+    return key in supported.SUPPORTED_SETTINGS or key in security.AUTHORIZER_SETTINGS
+
+
+def _is_read(image: str, variable: str) -> bool:
+    """Return False for a variable of Kafka that only other images read."""
+    key = variable.removeprefix("KAFKA_").lower().replace("_", ".")
+    if "bitnami" in image and _is_kafka_setting(key):
+        return bool(re.fullmatch(_BITNAMI_KAFKA_ALIASES, key))
+    return not image or all(
+        name in image for pattern, name in _KAFKA_READERS.items() if re.fullmatch(pattern, variable)
+    )
+
+
 def _kafka_environment(container: Container) -> dict[str, str]:
     """Return the variables for Kafka's parser, without those that need the container's files or programs."""
     found = {}
     for name, value in container.environment.items():
-        reader = next((image for pattern, image in _KAFKA_READERS.items() if re.fullmatch(pattern, name)), "")
-        if not re.search(f"{reader}|quorate-kafka", container.image):
+        if not _is_read(_original(container), name):
             container.warnings.append(f"{name} has no effect, because this image does not read it")
         elif name.startswith("KAFKA_SSL_"):
             container.warnings.append("KAFKA_SSL_* has no effect here, because no listener with TLS is opened")
@@ -111,7 +141,7 @@ def _client_listener(container: Container, config: server.ServerConfig) -> tuple
         ranked.append((rank, each, host, port))
     _, listener, host, port = min(ranked, key=lambda entry: entry[0])
     if listener.protocol != server.PLAINTEXT:
-        raise ConfigError(f"the listener {listener.name} uses {listener.protocol}, and ignoring that would be unsafe")
+        raise ConfigError(f"the listener {listener.name} uses {listener.protocol}; {_USE_SECURITY}")
     if host not in _LOCAL or port != container.published(listener.port):
         container.warnings.append(f"it advertises its address on this machine, not {host}:{port}")
     return listener.port, host
@@ -120,11 +150,10 @@ def _client_listener(container: Container, config: server.ServerConfig) -> tuple
 def _kafka_settings(container: Container, found: Mapping[str, Setting]) -> dict[str, str]:
     own = {}
     for key, setting in found.items():
-        is_supported = key in supported.SUPPORTED_SETTINGS or key in security.AUTHORIZER_SETTINGS
         is_layout = re.search(r"listener|inter\.|^controller", key)
         if key.startswith("listener.name."):
             container.warnings.append(f"{key} has no effect here")
-        elif is_supported and not is_layout and setting.source != variables.SOURCE:
+        elif _is_kafka_setting(key) and not is_layout and setting.source != variables.SOURCE:
             own[key] = setting.value
     return own
 
@@ -134,7 +163,7 @@ def _kafka(container: Container) -> Server | str:
         return "it has its own command; --topic creates topics"
     _check_java(container, rf"KAFKA_\w+|CLUSTER_ID|{script_variables.NAMES}", "ZOOKEEPER_SASL_ENABLED|NODE_ROLE")
     ignored = IgnoredSettings()
-    image = variables.read(_kafka_environment(container), [], ignored)
+    image = variables.read(_kafka_environment(container), [], ignored, image_name=_original(container))
     found = {each.key: each for each in image.settings}
     authorizer = found.get("authorizer.class.name")
     if authorizer and authorizer.value.endswith("AclAuthorizer"):  # KRaft mode has its successor.
@@ -143,9 +172,7 @@ def _kafka(container: Container) -> Server | str:
     settings = old.kraft_settings(1) if old else list(found.values())
     config = parser.build(settings, variables.SOURCE, container.name, image.environ, ignored, serves=False)
     container.warnings += [each for each in ignored.warnings if not each.startswith("/")]  # not about this machine
-    if not config.listeners:
-        return "each broker is also a controller"
-    port, host = _client_listener(container, config)
+    port, host = _client_listener(container, config) if config.listeners else (0, "")
     controllers = {address for address, _ in config.voters.values() if address not in _LOCAL}
     quorum = _SEVERAL if len(config.voters) > 1 else controllers or container.name
     cluster = (set(old.servers), old.chroot) if old else quorum
@@ -155,9 +182,16 @@ def _kafka(container: Container) -> Server | str:
 def _zookeeper(container: Container) -> Server | str:
     if container.words and not container.has_ports:
         return "it has its own command"
-    found, read = environment.written(container.environment)
+    image, values = _original(container), container.environment
+    if re.search(r"(wurstmeister|debezium)/", image):  # These do not read the variables of the other images.
+        values = {name: value for name, value in values.items() if name in JAVA_OPTIONS}
+    if sasl.FILE in str(values) or values.get("ZOO_ENABLE_AUTH", "").lower() in ("yes", "true", "1"):
+        raise ConfigError(f"it uses logins; {_USE_SECURITY}")
+    found, read = environment.written(values, image)
+    config = environment.parse(values, lambda path: b"", lambda path: False, image_name=image)
     _check_java(container, "|".join(["ALLOW_ANONYMOUS_LOGIN", *map(re.escape, read)]), _ZOOKEEPER_VARIABLES)
-    settings = {}
+    # `quorate up` has a shorter tick, and the limits of a session's timeout depend on it.
+    settings = {"maxSessionTimeout": str(config.max_session_timeout), "tickTime": str(config.tick_time)}
     for key, value in found.items():
         if (known := unsupported_keys.find_unsupported(key)) and known.action == unsupported_keys.WARN:
             container.warnings.append(f"{key} has no effect here: {known.instead}")
@@ -169,7 +203,7 @@ def _zookeeper(container: Container) -> Server | str:
         settings["4lw.commands.whitelist"] += ",srvr,mntr,cons"  # `quorate status` needs these.
     members = [key for key in found if key.startswith("server.")]
     unread.check(container, {"observer" for key in members if ":observer" in found[key]})
-    _, port = environment.parse(container.environment, lambda path: b"", lambda path: False).client_address or ("", 0)
+    _, port = config.client_address or ("", 0)
     return Server(container, "zookeeper", port, settings, _SEVERAL if len(members) > 1 else container.name)
 
 
@@ -178,9 +212,11 @@ def _arguments(container: Container, program: str) -> list[str]:
     words = container.words
     if re.fullmatch(r"(.*/)?(ba)?sh -\w*c", " ".join(words[:2])):
         script = words[2].replace("\\\n", "").strip()
-        if words[3:] or re.search(r"[;&|<>`\n]|\$\(", script):
+        names = re.findall(r"\$\{?(\w+)", script)
+        has_quotes = any(re.search(r"[\"'\\]", container.environment.get(name, "")) for name in names)
+        if words[3:] or has_quotes or re.search(r"[;&|<>`\n]|\$\(|\\\$|'.*\$.*'", script):
             raise ConfigError(_SCRIPT)
-        container.used_variables += re.findall(r"\$\{?(\w+)", script)
+        container.used_variables += names
         words = shlex.split(interpolate(script, container.environment, container.warnings))
     while words and re.fullmatch(rf"(.*/)?(exec|(docker-entrypoint|run)\.sh|{program})", words[0]):
         if container.mount_of(words[0]) or words[0].startswith("."):
@@ -230,7 +266,7 @@ def _add_directive(container: Container, found: dict[str, str], words: list[str]
     key = "masterauth" if key in ("auth-pass", "primaryauth") else key
     is_password = key in ("requirepass", "masterauth")
     if is_password and len(rest) != 1:
-        raise ConfigError(f"{key} has {len(rest)} values, expected one")
+        raise ConfigError("; ".join([f"{key} has {len(rest)} values, expected one", *container.warnings]))
     value = rest[0] if is_password else split_args.joined(rest)
     is_added = key in _REPEATABLE and '""' not in (value, found.get(key, '""'))  # `save ""` clears the list.
     found[key] = f"{found[key]} {value}" if is_added else value

@@ -87,14 +87,18 @@ class ImageSettings(NamedTuple):
     formats_rest: bool
 
 
-def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
+def read(
+    environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings, *, image_name: str = ""
+) -> ImageSettings:
     """Return the settings from the mounted file, the variables and ``overrides``, with the images' defaults.
 
-    If they say nothing about roles and controllers, the node is a cluster of its own. Raises ConfigError.
+    If they say nothing about roles and controllers, the node is a cluster of its own. Without ``image_name``, the
+    variables show for which image they were written. Raises ConfigError.
     """
     environ = script_variables.translate(environ, ignored)
     topics = script_variables.initial_topics(environ, ignored)
-    image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
+    is_bitnami = "bitnami" in image_name if image_name else bitnami.is_used(environ)
+    image = bitnami.Variables(environ, ignored) if is_bitnami else None
     formats = image is None or image.formats()
     # A file for another image may contain a stray Bitnami variable.
     formats_rest = formats and image is not None and "KAFKA_PROCESS_ROLES" not in environ

@@ -24,7 +24,8 @@ _LOCAL_FOLDER = "zookeeper-data"
 _SCRIPTS = ("java.env", "zookeeper-env.sh")
 """The files in the configuration folder that Apache's start script runs. They often turn on authentication."""
 _NOT_RUN = "scripts are not run; move its -D properties to the variable JVMFLAGS"
-_UNPREFIXED_PROPERTIES = (sasl.FILE, "jute.maxbuffer", "readonlymode.enabled")
+_PROPERTIES = (parser.PREFIX, sasl.FILE, "jute.maxbuffer", "readonlymode.enabled", "znode.container.")
+"""The prefixes of the system properties that ZooKeeper reads."""
 _LOGGING = ("zookeeper.log.", "zookeeper.root.")
 """The prefixes of the properties for Java's logging library."""
 _LOGGING_VARIABLE = re.compile(r"ZOO(KEEPER)?_(LOG_(DIR|FILE|LEVEL)|(TOOLS_)?LOG4J_\w+)")
@@ -212,7 +213,12 @@ _CONFLUENT_FILE = "/etc/kafka/zookeeper.properties"
 
 
 def parse(
-    environ: Mapping[str, str], read: Callable[[str], bytes], exists: Callable[[str], bool], strict: bool = False
+    environ: Mapping[str, str],
+    read: Callable[[str], bytes],
+    exists: Callable[[str], bool],
+    strict: bool = False,
+    *,
+    image_name: str = "",
 ) -> MemberConfig:
     """Return the configuration that the variables describe. Without any, it is a standalone server on port 2181.
 
@@ -224,12 +230,13 @@ def parse(
         read: Returns the contents of a file.
         exists: Returns whether a path exists.
         strict: Whether a variable or key without effect is an error.
+        image_name: The image for which the variables were written, if it is known.
 
     Raises:
         ConfigError: A variable or a file is invalid.
     """
     variables = _Variables(environ)
-    image = _image(variables.values)
+    image = _image(variables.values, image_name)
     if not variables.is_on("ALLOW_ANONYMOUS_LOGIN", "yes"):
         raise ConfigError("only yes is supported; require logins with enforce.auth.enabled", "ALLOW_ANONYMOUS_LOGIN")
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
@@ -266,10 +273,10 @@ def parse(
     return config
 
 
-def written(environ: Mapping[str, str]) -> tuple[dict[str, str], set[str]]:
+def written(environ: Mapping[str, str], image_name: str) -> tuple[dict[str, str], set[str]]:
     """Return the keys of zoo.cfg that the variables set, without the image's defaults, and the variables read."""
     variables = _Variables(environ)
-    found = _last(_generated(image := _image(variables.values), variables, ()))
+    found = _last(_generated(image := _image(variables.values, image_name), variables, ()))
     return {each.key: each.value for each in found if each.source != _SOURCE}, {image.my_id, *variables.known}
 
 
@@ -333,8 +340,10 @@ def _scripts(folder: str, read: Callable[[str], bytes], exists: Callable[[str], 
     return found
 
 
-def _image(values: Mapping[str, str]) -> _Image:
-    """Select the image by the variables that it requires."""
+def _image(values: Mapping[str, str], name: str) -> _Image:
+    """Select the image by its name. A container does not know that, so there the required variables decide."""
+    if name:
+        return _BITNAMI if "bitnami" in name else _CONFLUENT if _CONFLUENT.name in name else _OFFICIAL
     if "ZOO_MY_ID" in values or "=" in values.get("ZOO_SERVERS", ""):
         return _OFFICIAL
     if values.keys() & {"ZOO_ENABLE_AUTH", "ZOO_SERVER_ID"}:
@@ -384,7 +393,7 @@ def _java_properties(variables: _Variables) -> Iterator[Setting]:
     for name in JAVA_OPTIONS:
         for word in variables.get(name).split():
             key, _, value = word.strip("\"'").removeprefix("-D").partition("=")
-            if (key.startswith(parser.PREFIX) and not key.startswith(_LOGGING)) or key in _UNPREFIXED_PROPERTIES:
+            if key.startswith(_PROPERTIES) and not key.startswith(_LOGGING):
                 yield Setting(key, value, name)
 
 
