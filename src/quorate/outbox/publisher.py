@@ -68,7 +68,6 @@ class Publisher:
         self._exception, self._error, self._prefix = KafkaException, KafkaError, topic_prefix
         self._queues: dict[tuple[str, str], _Queue] = {}
         self._results: dict[Event, str] = {}
-        self._progress_at = 0.0
 
     def close(self) -> None:
         self.drop_unsent()
@@ -79,9 +78,9 @@ class Publisher:
     def window(self) -> list[Event]:
         return [event for queue in self._queues.values() for event in queue.events]
 
-    def stalled_for(self) -> float:
-        """Return the seconds for which there have been events, and Kafka has acknowledged none."""
-        return time.monotonic() - self._progress_at if self._queues else 0.0
+    def longest_wait(self) -> float:
+        """Return the seconds for which the oldest event that was sent has waited for Kafka, or 0 without events."""
+        return time.monotonic() - min(queue.sent_at for queue in self._queues.values()) if self._queues else 0.0
 
     def problem(self, seconds: float) -> str:
         """Describe an event that has had a retriable error, or has waited for ``seconds``. Otherwise return ""."""
@@ -95,8 +94,6 @@ class Publisher:
     def send(self, events: Iterable[Event]) -> None:
         """Add events to the window, in order."""
         now = time.monotonic()
-        if not self._queues:
-            self._progress_at = now
         for event in events:
             if queue := self._queues.get(key := (event.aggregate_type, event.aggregate_id)):
                 queue.events.append(event)
@@ -155,7 +152,7 @@ class Publisher:
         now, event = time.monotonic(), queue.events[0]
         if error is None:
             self._results[queue.events.popleft()] = ""
-            self._progress_at, queue.sent_at, queue.error = now, now, None
+            queue.sent_at, queue.error = now, None
         elif _is_permanent(error) and queue.error is not None and queue.error.code() == error.code():
             self._results[event] = f"{error.name()}: {error.str()}"
             queue.events.clear()

@@ -5,8 +5,11 @@ Two rules give all guarantees, however many relays run and whenever one of them 
 1. An event is deleted only after Kafka has acknowledged it.
 2. A relay sends an event only after Kafka has acknowledged all earlier events of that key that it has read.
 
-So no event is lost, and the first copies of a key's events are in order. The lease only makes duplicates rare. The
-events that a relay has read and Kafka has not acknowledged form its window. Only a full window holds up all keys.
+So no event is lost, and the first copies of a key's events are in order. The events that a relay has read and Kafka has
+not acknowledged form its window. Only a full window holds up all keys.
+
+The lease only makes duplicates rare. A relay publishes unless another one holds it, and a relay cannot hold it while
+one of its events has waited for five seconds. So only a relay that works, or has just worked, can stop another.
 """
 
 import logging
@@ -34,8 +37,6 @@ _WINDOW_EVENTS: Final = 10_000
 _WINDOW_BYTES: Final = 32 << 20
 """The default of ``buffer.memory`` in Java's producer."""
 _LEASE: Final = 5 * SECOND
-_LONGEST_TURN: Final = 2 * _LEASE
-"""While Kafka is down, two relays take turns with the lease, and each gets it back within this time."""
 _STOP_TIMEOUT: Final = 10 * SECOND
 _SHORTEST_POLL: Final = 2 * MILLISECOND
 _LONGEST_FLUSH: Final = 200 * MILLISECOND
@@ -124,6 +125,7 @@ class Relay:
                     with closing(publisher or self._new_publisher()) as current:
                         publisher = None
                         with closing(Table(self._database)) as table:
+                            table.check_deletion()
                             self._relay(table, current, stop.fileno())
                 except Exception as error:
                     if not self._stopping.is_set():
@@ -131,7 +133,7 @@ class Relay:
 
     def _relay(self, table: Table, publisher: Publisher, stop: int) -> None:
         """Publish until the relay is stopped. Raises DatabaseError, or KafkaException if the producer is unusable."""
-        read_at, taken_at, busy = time.monotonic(), 0.0, False
+        read_at, busy = time.monotonic(), False
         try:
             while not self._stopping.is_set():
                 window = publisher.window()
@@ -149,38 +151,31 @@ class Relay:
                     continue
                 if busy:
                     table.stay_awake()
-                # Five seconds without an acknowledgment end the lease, since another relay may reach Kafka.
-                stalled_for = min(publisher.stalled_for(), time.monotonic() - taken_at)
-                if self._holds_lease(table, max(_LEASE / SECOND - stalled_for, 0)):
+                if self._may_publish(table, _LEASE / SECOND - publisher.longest_wait()):
                     # A query reads past the whole window, so a larger window makes the queries rarer.
                     longest, share = _LONGEST_FLUSH / SECOND, len(window) / _WINDOW_EVENTS
                     seconds = min(max(_LINGER / SECOND, backoff, longest * share), longest)
                     self._publish(table, publisher, events, seconds)
-                    if busy and len(events) < BATCH_EVENTS and not publisher.stalled_for():
+                    if busy and len(events) < BATCH_EVENTS and not publisher.longest_wait():
                         self._stopping.wait(_LINGER / SECOND)
                 else:
                     publisher.drop_unsent()
                     self._publish(table, publisher, [], 0)
-                    # With a new lease, it reads again, without the events that the last holder has published.
-                    if table.take_lease(self._name, _LEASE / SECOND):
-                        taken_at = time.monotonic()
-                    else:
-                        if time.monotonic() > self._renew_at + _LONGEST_TURN / SECOND:
-                            self._set_error(publisher.problem(_LEASE / SECOND))
-                        table.stay_awake()
-                        self._stopping.wait(min(self._poll_interval, RETRY_PAUSE / SECOND))
+                    self._set_error(publisher.problem(_LEASE / SECOND))
+                    table.stay_awake()
+                    self._stopping.wait(min(self._poll_interval, RETRY_PAUSE / SECOND))
                 read_at, busy = time.monotonic() if events else read_at, True
             publisher.drop_unsent()
             self._publish(table, publisher, [], _LONGEST_FLUSH / SECOND)
         finally:
             self._renew_at = 0.0
             with suppress(DatabaseError):
-                table.renew_lease(self._name, 0)
+                table.take_lease(self._name, 0)
 
-    def _holds_lease(self, table: Table, seconds: float) -> bool:
-        """Return whether no other relay has taken the lease, as far as a process that can freeze is able to tell."""
+    def _may_publish(self, table: Table, seconds: float) -> bool:
+        """Return whether no other relay holds the lease, and if so, hold it for ``seconds``, which may be negative."""
         if (now := time.monotonic()) >= self._renew_at:
-            if not table.renew_lease(self._name, seconds):
+            if not table.take_lease(self._name, seconds):
                 return False
             self._renew_at = now + seconds / 2
         return True

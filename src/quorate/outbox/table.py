@@ -108,6 +108,7 @@ def _mysql(url: str) -> Database:
         password=unquote_to_bytes(parts.password or ""),
         database=unquote(parts.path[1:]) or None,
         autocommit=True,
+        client_flag=pymysql.constants.CLIENT.FOUND_ROWS,  # As in PostgreSQL, an update counts the unchanged rows too.
         use_unicode=False,
         read_timeout=_TIMEOUT // SECOND,
         write_timeout=_TIMEOUT // SECOND,
@@ -148,6 +149,8 @@ class Table:
         if self._owns_session:
             # Serializable reads of the outbox would cause serialization failures in the application.
             self.execute("set default_transaction_isolation = 'read committed'")
+            # A policy that hides events, or keeps them from being deleted, becomes an error.
+            self.execute("set row_security = off")
             # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
             self.execute(f"set tcp_user_timeout = {_SERVER_TIMEOUT // MILLISECOND}")
             # A backend that waits for a lock does not notice that its client has left.
@@ -174,7 +177,7 @@ class Table:
         return [tuple(map(_decoded, row)) for row in rows] if self.dialect is MYSQL else rows
 
     def execute(self, sql: str, *parameters: object) -> int:
-        """Return the number of rows that a statement has changed."""
+        """Return the number of rows that a statement has matched."""
         with self._translating(), self._connection.cursor() as cursor:
             cursor.execute(sql, parameters or None)
             return int(cursor.rowcount)
@@ -196,24 +199,29 @@ class Table:
         )
         events, total = [], 0
         for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
-            if size and payload is None:
-                sql = "select payload from quorate_outbox where sequence_number = %s and id = %s"
-                if not (found := self.query(sql, number, str(event_id))):
-                    continue  # Another relay has published it.
-                payload = found[0][0]
             events.append(Event(number, str(event_id), aggregate_type, aggregate_id, event_type, payload, size or 0))
             if (total := total + events[-1].size) >= _BATCH_BYTES:
                 break
-        return events
+        if not (large := [event for event in events if event.size > _SMALL_PAYLOAD]):
+            return events
+        found = dict(self.query(*self._among("select sequence_number, payload from quorate_outbox", large)))
+        # Another relay has published those that are missing.
+        events = [event for event in events if event.size <= _SMALL_PAYLOAD or event.sequence_number in found]
+        return [event._replace(payload=found.get(event.sequence_number, event.payload)) for event in events]
 
     def delete(self, events: Sequence[Event]) -> None:
-        """Delete published events. The ids must match too, because a restored database reuses sequence numbers."""
-        if not events:
-            return
+        if events:
+            self.execute(*self._among(self.dialect.delete.format("quorate_outbox"), events))
+
+    def check_deletion(self) -> None:
+        """Fail now without the privilege to delete. Otherwise the same events would be sent again and again."""
+        self.execute("delete from quorate_outbox where false")
+
+    def _among(self, statement: str, events: Sequence[Event]) -> tuple[str, object, object]:
+        """Limit a statement to these events. The ids must match too, because a restored database reuses numbers."""
         numbers, ids = [event.sequence_number for event in events], [event.id for event in events]
-        delete = self.dialect.delete.format("quorate_outbox")
         among = "= any(%s)" if self.dialect is POSTGRESQL else "in %s"
-        self.execute(f"{delete} where sequence_number {among} and id {among}", self._list(numbers), self._list(ids))
+        return f"{statement} where sequence_number {among} and id {among}", self._list(numbers), self._list(ids)
 
     def _list(self, values: Sequence[object]) -> object:
         """Return one parameter. psycopg takes longer to adapt a thousand values than the server takes to use them."""
@@ -225,17 +233,12 @@ class Table:
 
     # ---- The lease
 
-    def renew_lease(self, holder: str, seconds: float) -> bool:
-        """Set the end of the lease, unless another relay has taken it since ``holder`` did."""
-        sql = f"update quorate_outbox_lease set expires_at = {self.dialect.after(seconds)} where id = 1 and holder = %s"
-        return bool(self.execute(sql, holder))
-
     def take_lease(self, holder: str, seconds: float) -> bool:
-        """Take the lease if it has expired, or has never been held."""
-        end, now = self.dialect.after(seconds), self.dialect.now
-        update = f"update quorate_outbox_lease set holder = %s, expires_at = {end} where id = 1 and expires_at <= {now}"
+        """Take or renew the lease, unless another relay holds it."""
+        end, is_free = self.dialect.after(seconds), f"(holder = %s or expires_at <= {self.dialect.now})"
+        update = f"update quorate_outbox_lease set holder = %s, expires_at = {end} where id = 1 and {is_free}"
         insert = self.dialect.insert_new.format(f"quorate_outbox_lease values (1, %s, {end})")
-        return bool(self.execute(update, holder) or self.execute(insert, holder))
+        return bool(self.execute(update, holder, holder) or self.execute(insert, holder))
 
     # ---- Notifications, which only PostgreSQL has. The trigger in ``dialects`` is the other half.
 

@@ -6,7 +6,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Inbox, Relay
 from quorate.outbox.publisher import Publisher
-from quorate.outbox.table import Table
+from quorate.outbox.table import Event, Table
 from quorate.testing import Kafka, KafkaService
 
 PREFIX = "outbox.event."
@@ -280,22 +280,69 @@ def test_relay_with_a_waiting_event_replaces_one_that_cannot_reach_kafka(
             until(lambda: postgres.payloads() == ["waits"], "the other topic is published")
 
 
-@pytest.mark.slow
-def test_standby_reports_kafkas_error_until_it_has_missed_its_turn(postgres: Database) -> None:
-    """The outbox is never empty, as under a steady load."""
-    postgres.add("order", (1, "a"))
+def test_relay_that_cannot_reach_one_partition_gives_up_the_lease(postgres: Database, kafka: KafkaService) -> None:
+    """Kafka keeps acknowledging its other events. The keys 1 and 0 belong to the partitions 1 and 0."""
+    order = uuid4().hex
+    kafka.create_topic(PREFIX + order, 2)
+    postgres.add(order, (1, "waits"))
     with (
-        patch.multiple("quorate.outbox.relay", _LEASE=200 * MILLISECOND, _LONGEST_TURN=3600 * SECOND),
-        patch.object(Table, "oldest", autospec=True, side_effect=Table.oldest) as oldest,
-        Relay(postgres.url, {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 100}, poll_interval=0.02) as one,
+        patch("quorate.outbox.relay._LEASE", 1 * SECOND),
+        kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", client="cut", partition=1, times=0) as rule,
+        relay_of(postgres, kafka, {"client.id": "cut", "message.timeout.ms": 0}),
     ):
-        until(lambda: one.error, "the relay reports the wait")
-        oldest.reset_mock()
-        postgres.run("update quorate_outbox_lease set holder = 'other', expires_at = 'infinity'")
-        until(lambda: sum(not call.args[1] for call in oldest.call_args_list) > 1, "the standby's window is empty")
-        assert one.error
-        with patch("quorate.outbox.relay._LONGEST_TURN", 0):
-            until(lambda: not one.error, "the standby has dropped the error")
+        rule.wait()
+        with relay_of(postgres, kafka):
+            until(
+                lambda: postgres.add(order, (0, "more")) and "waits" not in postgres.payloads(), "the other publishes"
+            )
+
+
+def test_read_that_outlasts_the_lease_is_not_in_vain(postgres: Database, kafka: KafkaService, order: str) -> None:
+    """Another relay has had the lease during each read."""
+    postgres.add(order, (1, "a"))
+    postgres.run("insert into quorate_outbox_lease values (1, 'other', now())")
+
+    def oldest(table: Table, held: Sequence[Event], read: Callable[..., list[Event]] = Table.oldest) -> list[Event]:
+        table.execute("update quorate_outbox_lease set holder = 'other', expires_at = now()")
+        return read(table, held)
+
+    with patch.object(Table, "oldest", oldest), relay_of(postgres, kafka):
+        drain(postgres)
+
+
+@pytest.mark.slow
+def test_each_relay_reports_that_kafka_is_down(postgres: Database) -> None:
+    postgres.add("order", (1, "a"))
+    nowhere = {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 0}
+    with (
+        patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND),
+        Relay(postgres.url, nowhere, poll_interval=0.02) as one,
+        Relay(postgres.url, nowhere, poll_interval=0.02) as two,
+    ):
+        until(lambda: one.error and two.error, "both relays report the wait")
+
+
+@pytest.mark.parametrize(
+    ("privileges", "message"), [("select, update", "permission denied"), ("all", "row-level security")]
+)
+def test_relay_that_cannot_delete_sends_nothing(
+    postgres: Database, kafka: KafkaService, order: str, privileges: str, message: str
+) -> None:
+    """It would send the same events again and again."""
+    postgres.add(order, (1, "a"))
+    postgres.run(
+        "create role relay",
+        "grant all on quorate_outbox_lease to relay",
+        f"grant {privileges} on quorate_outbox to relay",
+        "create policy reads on quorate_outbox for select using (true)",
+        f"alter table quorate_outbox {'enable' if privileges == 'all' else 'disable'} row level security",
+    )
+    try:
+        with Relay(f"{postgres.url}?options=-c%20role%3Drelay", kafka.hosts) as relay:
+            until(lambda: message in relay.error, "the relay reports the cause")
+    finally:
+        postgres.run("drop owned by relay", "drop role relay")
+    assert first_copies(kafka, order) == []
 
 
 def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kafka: KafkaService, order: str) -> None:

@@ -5,6 +5,7 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from unittest.mock import patch
 
 import pytest
 from tests.support.bank import until
@@ -25,9 +26,8 @@ def table_of(database: Database) -> Iterator[Table]:
 def test_lease_has_one_holder_until_it_expires(database: Database) -> None:
     with table_of(database) as table:
         assert [table.take_lease(name, 3600) for name in "ab"] == [True, False]
-        assert [table.renew_lease(name, -1) for name in "ba"] == [False, True]
-        assert table.take_lease("b", 3600)
-        assert not table.renew_lease("a", 3600)
+        assert [table.take_lease(name, -1) for name in "babb"] == [False, True, True, True]
+        assert [table.take_lease(name, 3600) for name in "ba"] == [True, False]
     assert outbox.Backlog(database.url).status().relay == "b"
 
 
@@ -42,10 +42,19 @@ def test_reused_sequence_number_is_another_event(database: Database) -> None:
         assert (table.oldest([lost]), table.oldest([event])) == ([event], [])
 
 
-def test_batch_has_a_limited_size(postgres: Database) -> None:
-    postgres.add("order", *[(key, "x" * (3 << 20)) for key in range(4)])
-    with table_of(postgres) as table:
-        assert [len(event.payload or "") for event in table.oldest()] == [3 << 20] * 3
+def test_batch_has_a_limited_size_and_takes_two_queries(database: Database) -> None:
+    payloads = ["small", None, *[letter * (3 << 20) for letter in "abcd"]]
+    database.add("order", *enumerate(payloads))
+    with table_of(database) as table, patch.object(table, "query", wraps=table.query) as query:
+        assert [event.payload for event in table.oldest()] == payloads[:5]
+    assert query.call_count == 2
+
+
+def test_update_counts_a_row_that_it_leaves_unchanged(mysql: Database) -> None:
+    """While an event waits, each renewal sets the same end of the lease."""
+    with table_of(mysql) as table:
+        assert table.take_lease("a", 5)
+        assert table.execute("update quorate_outbox_lease set holder = 'a'") == 1
 
 
 def test_relay_does_not_fail_a_serializable_transaction(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
