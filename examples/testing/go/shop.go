@@ -14,10 +14,13 @@ func PlaceOrder(brokers []string, topic, item string) error {
 	config.Producer.RequiredAcks = sarama.WaitForAll
 	config.Producer.Idempotent = os.Getenv("BUG") == ""
 	config.Net.MaxOpenRequests = 1
-	// A new cluster needs a moment for the first producer id and for a new topic.
-	config.Producer.Transaction.Retry.Max = 600
+	// A new cluster needs a moment for a new topic, and for the first producer id. Sarama's own retries for that id
+	// reuse a broken connection, so a new producer tries again.
 	config.Metadata.Retry.Max = 240
 	producer, err := sarama.NewSyncProducer(brokers, config)
+	for attempt := 1; err != nil && attempt < 12; attempt++ {
+		producer, err = sarama.NewSyncProducer(brokers, config)
+	}
 	if err != nil {
 		return err
 	}
