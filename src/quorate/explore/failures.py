@@ -1,7 +1,8 @@
 """The verdict on a test command that has failed: only an assertion of the test itself is a wrong outcome.
 
 The output also has the tracebacks of workers, so it does not say why the command has ended. The verdict comes from a
-test framework's report, or from the command's script. Whatever else happens is not classified.
+test framework's report, or from the command's script. Whatever else happens is not classified. A report can be
+misread, so it shows a harmless error only if nothing in it looks like an assertion.
 """
 
 import json
@@ -38,10 +39,12 @@ _REPORTS: Final = (
     # unittest
     r"^(?:FAIL|ERROR): .*\n(?:.*\n)?-{70}\n(?:(?!={70}|-{70}).*\n)*  .*\n(\w.*\n(?:.+\n)*)",
     # node:test, with the reporters tap and spec
-    r"^ *failureType: '(?!subtestsFailed)\w+'\n((?:(?! *(?:stack:|\.\.\.$)).*\n)+)",
+    r"^( *)failureType: '(?!subtestsFailed)\w+'\n((?:(?!\1(?:stack:|\.\.\.$)).*\n)+)",
     r"^test at .*\n✖ .*\n((?:(?! +at |test at ).*\n)+)(?: .*\n)*",
-    # Jest
+    # Jest, Mocha and Vitest
     r"^  ● (?!Console).*\n\n((?:(?! +at |[ >]+\d+ \||  ● ).*\n)+)",
+    r"^  \d+ failing\n\n(?:.*\n)*?.*:\n((?:(?! +at |  2\) ).*\n)+)",
+    r"^⎯+ Failed Tests .*\n\n(?: FAIL .*\n)+((?:(?! ❯ |⎯).*\n)+)(?:(?!⎯).*\n)*",
     # JUnit, under Maven, Gradle, its console launcher and JUnitCore
     rf"(?:<<< (?:FAILURE|ERROR)!\n| FAILED\n +|^ +=> |^\d+\) \S+\(\S+\)\n){_JAVA}",
     # cargo test: the panic of the test's own thread, or the error that it has returned
@@ -51,30 +54,39 @@ _REPORTS: Final = (
 """Each matches the first failed test in the report of one framework. The last group is its exception."""
 _ASSERTION: Final = re.compile(
     r"\A(?:[\w.]+\.)?(?:Assertion(?:Failed)?Error|ComparisonFailure|MultipleFailuresError)\b"
-    r"|\A(?:assert[ .(]|assertion (?:failed|`)|expect\(|Failed: (?!Timeout))|^code: 'ERR_ASSERTION'",
+    r"|\A(?:assert[ .(]|assertion (?:failed|`)|expect\(|Failed: (?!Timeout))|^code: 'ERR_ASSERTION'"
+    # Chai, under node:test
+    r"|^code: 'ERR_TEST_FAILURE'$(?s:.*)^operator: |\bshowDiff: ",
     re.MULTILINE,
 )
 _DOUBT: Final = re.compile(
     # The assertion came with another exception, or says only that a call has failed.
-    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow|Received promise rejected"
+    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|to not throw|promise rejected"
+    r'|^_+ ERROR at setup of |"before (?:all|each)" hook'
+    r"|\[ERR_ASSERTION\](?!(?s:.*)(?:\+ expected - actual|operator: ))|operator: undefined"
     r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject))'|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
     r"|^assertion failed: .*is_ok\(\)|^ *(?:left|right): Err\("
     # Gradle's short format has no stack, or a client library has raised it.
     rf"|^ +\S+ at \S+:\d+$|-packages/(?:{'|'.join(sitecustomize.CLIENTS)})/",
     re.MULTILINE,
 )
+_ANY_ASSERTION: Final = re.compile(
+    r"Assert|ERR_ASSERTION|^E +(?:assert |Failed: (?!Timeout))|^FAIL: |<<< FAILURE!$|\borg\.mockito\.exceptions\."
+    r"|expect\(received|\b(?:[Ee]xpected|actual):",
+    re.MULTILINE,
+)
+"""A sign that an assertion may have failed. It accuses no test, and only prevents a harmless verdict."""
 _NO_ERROR: Final = re.compile(
-    # The exception came with an assertion, or the test's process has ended without a result.
-    r"^(?:E +|\s*Caused by: |\s*\[cause\]: )?[\w.]*Assertion\w*Error\b|expect\(received"
-    r"|^ *signal: 'SIG|'test failed'$|worker process .* was terminated"
+    # The test's process has ended without a result.
+    r"^ *signal: 'SIG|'test failed'$|worker process .* was terminated"
     # In Rust, the messages of `assert!` and of `expect` look alike, and a joined thread may have asserted.
     r"|\A---- (\S+) (?s:.*)^thread '\1'.*\n(?!called `Result::unwrap)|value: (?:Any \{|JoinError::Panic)",
     re.MULTILINE,
 )
 _KILLED: Final = re.compile(
-    # go test and go run; node:test, with the reporters tap and spec; Jest
+    # go test and go run; node:test, with the reporters tap and spec; Jest; Vitest
     r"^signal: killed\n(?:FAIL\t|\Z)|^ *signal: 'SIGKILL'\n *error: 'test failed'$|^✖ .*\n  'test failed'$"
-    r"|jest worker process .* signal=SIGKILL"
+    r"|jest worker process .* signal=SIGKILL|^Caused by: Error: Worker exited unexpectedly$"
     # cargo; Maven; Gradle; make; pytest-xdist
     r"|^ +process didn't exit successfully: .*\(signal: 9,|Process Exit Code: 137$|'Gradle Test Executor .* value 137"
     r"|^make\S*: \*\*\* .* (?:Killed|Error 137)$|worker '\w+' crashed while running",
@@ -82,7 +94,7 @@ _KILLED: Final = re.compile(
 )
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
-_GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b", re.IGNORECASE)
+_GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b|Condition never satisfied", re.IGNORECASE)
 
 
 def pytest_environment(folder: str) -> dict[str, str]:
@@ -130,10 +142,10 @@ def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tup
     for report in (*_REPORTS, rf'^Exception in thread "main" {_JAVA}') if alone else _REPORTS:
         if match := re.search(report, output, re.MULTILINE):
             text = dedent(re.sub(r"(?m)^E ", "", match.groups()[-1])).strip()
-            if _ASSERTION.search(text) or match[0].startswith("FAIL: "):
+            if _ASSERTION.search(text) or match[0].startswith(("FAIL: ", "<<< FAILURE!")):
                 outcome = Ending.UNCLASSIFIED if _DOUBT.search(match[0]) else Ending.ASSERTION_FAILED
-            else:  # unittest lists all errors before the failed assertions, whichever came first.
-                doubt = _NO_ERROR.search(match[0]) or f"{'=' * 70}\nFAIL: " in output
+            else:
+                doubt = _NO_ERROR.search(match[0]) or _ANY_ASSERTION.search(output, match.start())
                 outcome = Ending.UNCLASSIFIED if doubt else Ending.ERROR
             return outcome, head(re.sub(r"\Aerror: (?:\|-\s+)?", "", text))
     # A command that sends no request and starts a single script is that script's launcher.
@@ -148,28 +160,29 @@ def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tup
 
 
 def _go(output: str) -> tuple[Ending, str] | None:
-    """Return testify's first failure. ``t.Log`` and ``t.Error`` print alike, so without it, all lines must agree."""
-    messages = _GO_MESSAGE.findall(output)
-    if messages and all(message.lower().startswith("unexpected error") for message in messages):
+    """Judge the first message if it is testify's. ``t.Log`` and ``t.Error`` print alike, so others must all agree."""
+    if not (messages := _GO_MESSAGE.findall(output)):
+        return None
+    if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", messages[0], re.DOTALL):
+        text = head(re.sub(r"(?m)^\s+", "", testify[1]))
+        if text.startswith("Received unexpected error"):
+            return Ending.ERROR, text
+        return Ending.UNCLASSIFIED if _GO_ERROR.search(text) else Ending.ASSERTION_FAILED, text
+    if all(message.lower().startswith("unexpected error") for message in messages):
         return Ending.ERROR, head(messages[0])
-    for message in messages:
-        if testify := re.search(r"\tError: +\t(.*?)(?:\n\s*Test: |\Z)", message, re.DOTALL):
-            text = head(re.sub(r"(?m)^\s+", "", testify[1]))
-            if text.startswith("Received unexpected error"):
-                return Ending.ERROR, text
-            return Ending.UNCLASSIFIED if _GO_ERROR.search(text) else Ending.ASSERTION_FAILED, text
-        if _GO_ERROR.search(message):
-            return None
-    return (
-        (Ending.ASSERTION_FAILED, head(messages[0])) if messages and all(map(_GO_COMPARISON.search, messages)) else None
-    )
+    if all(_GO_COMPARISON.search(message) and not _GO_ERROR.search(message) for message in messages):
+        return Ending.ASSERTION_FAILED, head(messages[0])
+    return None
 
 
 def verdict(status: int | None, output: str, evidence: tuple[Ending, str] | None, limit: float) -> tuple[Ending, str]:
     """Return the verdict on a run that has not passed. ``status`` is None if it still runs after ``limit`` seconds."""
     if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
-        return evidence or (Ending.STALLED, f"It was still running after {limit:.0f} s.")
-    ending = f"Signal {-status} ended it." if status < 0 else f"It exited with {status}."
+        ending = f"It was still running after {limit:.0f} s."
+        if not (evidence or _ANY_ASSERTION.search(output) or "✖ " in output):
+            return Ending.STALLED, ending
+    else:
+        ending = f"Signal {-status} ended it." if status < 0 else f"It exited with {status}."
     return evidence or (Ending.UNCLASSIFIED, f"{tail(output)}\n{ending}".lstrip())
 
 

@@ -1,6 +1,6 @@
 """The verdicts on the output of test frameworks.
 
-The files in ``outputs`` are real. In most, a worker fails first, and in the other way than the test.
+The files in ``outputs`` are real. In many, a worker fails first, and in the other way than the test.
 """
 
 from pathlib import Path
@@ -33,6 +33,9 @@ def test_real_output(path: Path) -> None:
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: kafka: broker not available\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: Pay() = EOF, want nil\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:8: got 1 of expected 3\n    pay_test.go:9: EOF\nFAIL\n",
+        "--- FAIL: TestPay (0.00s)\n    a_test.go:8: Pay: EOF\n    a_test.go:9:\n        \tError:  \tNot equal:\n",
+        "--- FAIL: TestPay (0.00s)\n    a_test.go:9:\n        \tError:  \tCondition never satisfied\n",
+        "T > pays FAILED\n    org.mockito.exceptions.verification.NeverWantedButInvoked:\n        at T.a(T.java:2)\n",
         "T > pays FAILED\n    java.lang.AssertionError at T.java:2\n\n1 test completed, 1 failed\n",
         "1) pays(T)\norg.a.TimeoutException\n\tat T.a(T.java:2)\nCaused by: java.lang.AssertionError\n",
         "1) pays(T)\njava.lang.AssertionError: lost\n\tat org.junit.Assert.fail(Assert.java:89)\n\tat T.a(T.java:2)\n",
@@ -43,10 +46,10 @@ def test_what_could_be_either_is_not_classified(output: str) -> None:
     assert classify(output)[0] is Ending.UNCLASSIFIED
 
 
-@pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "junit", "pytest", "cargo"])
+@pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "mocha", "vitest", "junit", "pytest", "cargo"])
 def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -> None:
     assertion, error = (path.read_text("utf-8") for path in OUTPUTS if path.name.startswith(f"{framework}."))
-    assert classify(error + assertion)[0] is Ending.ERROR
+    assert classify(error + assertion)[0] is not Ending.ASSERTION_FAILED
     assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
 
 
@@ -79,6 +82,26 @@ def test_a_java_message_of_several_lines_is_shown_and_hides_no_cause() -> None:
     assert classify(with_cause)[0] is Ending.UNCLASSIFIED
 
 
+def test_surefire_knows_the_subclasses_of_an_assertion() -> None:
+    output = "[ERROR] T.a -- Time elapsed: 1 s <<< {}!\norg.shop.PaidTwice: 2\n\tat T.a(T.java:2)\n"
+    assert [classify(output.format(kind))[0] for kind in ("FAILURE", "ERROR")] == [
+        Ending.ASSERTION_FAILED,
+        Ending.ERROR,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ("AssertionError: 70\n", Ending.UNCLASSIFIED),
+        ("✖ pays (2ms)\n", Ending.UNCLASSIFIED),
+        ("retrying\n", Ending.STALLED),
+    ],
+)
+def test_a_failure_that_keeps_the_process_alive_is_no_stall(output: str, expected: Ending) -> None:
+    assert failures.verdict(None, output, None, 30)[0] is expected
+
+
 def test_a_java_stack_trace_may_be_that_of_a_worker() -> None:
     assert classify('Exception in thread "main" java.lang.AssertionError\n', alone=False)[0] is Ending.UNCLASSIFIED
 
@@ -91,6 +114,7 @@ def test_a_java_stack_trace_may_be_that_of_a_worker() -> None:
         (1, "signal: killed\nFAIL\tpay\t0.011s\n"),
         (1, "  exitCode: ~\n  signal: 'SIGKILL'\n  error: 'test failed'\n"),
         (1, "test at a.test.mjs:1:1\n✖ a.test.mjs (419.714241ms)\n  'test failed'\n"),
+        (1, "Caused by: Error: Worker exited unexpectedly\n"),
         (101, "  process didn't exit successfully: `pay-1f` (signal: 9, SIGKILL: kill)\n"),
         (1, "[ERROR] Process Exit Code: 137\n"),
         (2, "make: *** [Makefile:2: test] Killed\n"),
