@@ -35,7 +35,7 @@ _JAVA: Final = r"((?:[a-z]\w*\.)+[A-Z].*\n(?:(?:(?![ \t]+at ).*\n){1,40}(?=\tat 
 """An exception with its stack. The group has its message, which AssertJ and Hamcrest spread over several lines."""
 _REPORTS: Final = (
     # pytest, without Quorate's plugin: the last "E" lines of a test, before its captured output
-    r"^_+ \S.* _+\n(?:.*\n)*?((?:E .*\n)+)(?:\n?(?:\S+:\d+: \w*\n))?(?=[-_=]{3,} |_ \S.* _$)",
+    r"^_+ \S.* _+\n(?:.*\n)*?((?:E .*\n)+)(?:\n|\w+ += .*\n)*(?:\S+:\d+: \w*\n)?(?=[-_=]{3,} |_ \S.* _$)",
     # unittest
     r"^(?:FAIL|ERROR): .*\n(?:.*\n)?-{70}\n(?:(?!={70}|-{70}).*\n)*  .*\n(\w.*\n(?:.+\n)*)",
     # node:test, with the reporters tap and spec
@@ -53,26 +53,33 @@ _REPORTS: Final = (
 )
 """Each matches the first failed test in the report of one framework. The last group is its exception."""
 _ASSERTION: Final = re.compile(
-    r"\A(?:[\w.]+\.)?(?:Assertion(?:Failed)?Error|ComparisonFailure|MultipleFailuresError)\b"
+    r"\A(?:Uncaught )?(?:[\w.]+\.)?(?:Assertion(?:Failed)?Error|ComparisonFailure|MultipleFailuresError)\b"
     r"|\A(?:assert[ .(]|assertion (?:failed|`)|expect\(|Failed: (?!Timeout))|^code: 'ERR_ASSERTION'"
     # Chai, under node:test
-    r"|^code: 'ERR_TEST_FAILURE'$(?s:.*)^operator: |\bshowDiff: ",
+    r"|^code: 'ERR_TEST_FAILURE'$(?s:.*)^(?:operator|expected): |\bshowDiff: ",
     re.MULTILINE,
 )
 _DOUBT: Final = re.compile(
     # The assertion came with another exception, or says only that a call has failed.
-    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|to not throw|promise rejected"
+    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|Received message:|to throw "
     r'|^_+ ERROR at setup of |"before (?:all|each)" hook'
     r"|\[ERR_ASSERTION\](?!(?s:.*)(?:\+ expected - actual|operator: ))|operator: undefined"
-    r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject))'|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
-    r"|^assertion failed: .*is_ok\(\)|^ *(?:left|right): Err\("
+    r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject)|rejects|throws)'"
+    r"|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
+    r"|^assertion failed: .*(?:is_ok\(|is_err\(|\bOk\()|^ *(?:left|right): Err\("
     # Gradle's short format has no stack, or a client library has raised it.
     rf"|^ +\S+ at \S+:\d+$|-packages/(?:{'|'.join(sitecustomize.CLIENTS)})/",
     re.MULTILINE,
 )
+_OTHER_EXCEPTION: Final = re.compile(
+    r"(?s)(?!.*(?:DID NOT RAISE|not raised|nothing was thrown|Missing expected))"
+    r".*(?<!Assertion)(?<!AssertionFailed)(?<!Failures)(?:Error|Exception)\b"
+)
+"""An assertion whose message names another exception only restates it, unless that exception is missing."""
 _ANY_ASSERTION: Final = re.compile(
     r"Assert|ERR_ASSERTION|^E +(?:assert |Failed: (?!Timeout))|^FAIL: |<<< FAILURE!$|\borg\.mockito\.exceptions\."
-    r"|expect\(received|\b(?:[Ee]xpected|actual):",
+    r"|expect\(received|^ *> *\d+ \|.*\bexpect[.(]|\bexpected (?:.* to |number of assertions)"
+    r"|\b(?:[Ee]xpected|actual):",
     re.MULTILINE,
 )
 """A sign that an assertion may have failed. It accuses no test, and only prevents a harmless verdict."""
@@ -80,9 +87,11 @@ _NO_ERROR: Final = re.compile(
     # The test's process has ended without a result.
     r"^ *signal: 'SIG|'test failed'$|worker process .* was terminated"
     # In Rust, the messages of `assert!` and of `expect` look alike, and a joined thread may have asserted.
-    r"|\A---- (\S+) (?s:.*)^thread '\1'.*\n(?!called `Result::unwrap)|value: (?:Any \{|JoinError::Panic)",
+    r"|\A---- (\S+) (?s:.*)^thread '\1'.*\n(?!called `Result::unwrap\(\))|value: (?:Any \{|JoinError::Panic)",
     re.MULTILINE,
 )
+_FAILED_SO_FAR: Final = re.compile(r"^[.sE]*F[.sEF]*$|^ *✖ ", re.MULTILINE)
+"""The progress lines of unittest and node:test, which print their report only at the end."""
 _KILLED: Final = re.compile(
     # go test and go run; node:test, with the reporters tap and spec; Jest; Vitest
     r"^signal: killed\n(?:FAIL\t|\Z)|^ *signal: 'SIGKILL'\n *error: 'test failed'$|^✖ .*\n  'test failed'$"
@@ -94,7 +103,8 @@ _KILLED: Final = re.compile(
 )
 _GO_MESSAGE: Final = re.compile(r"^ +\w+_test\.go:\d+: ?(.*\n(?: {8,}.*\n)*)", re.MULTILINE)
 _GO_COMPARISON: Final = re.compile(r"\bgot\b.*\b(?:want|expected)|\b(?:want|expected).*\bgot\b| = .*[,;] want\b", re.S)
-_GO_ERROR: Final = re.compile(r"\berr(?:ors?)?\b|\bnil\b|\bfailed\b|Condition never satisfied", re.IGNORECASE)
+_GO_ERROR: Final = re.compile(r"\b(?:err(?:ors?)?|(?<!\)\()nil|failed|time(?:d )?out)\b", re.IGNORECASE)
+_TESTIFY_COMPARISON: Final = re.compile(r'Not equal|Should |"|\[?elements differ|Max difference|.* does not contain')
 
 
 def pytest_environment(folder: str) -> dict[str, str]:
@@ -143,7 +153,8 @@ def read(folder: str, pid: int, output: str, *, clients: Collection[int]) -> tup
         if match := re.search(report, output, re.MULTILINE):
             text = dedent(re.sub(r"(?m)^E ", "", match.groups()[-1])).strip()
             if _ASSERTION.search(text) or match[0].startswith(("FAIL: ", "<<< FAILURE!")):
-                outcome = Ending.UNCLASSIFIED if _DOUBT.search(match[0]) else Ending.ASSERTION_FAILED
+                doubt = _DOUBT.search(match[0]) or _OTHER_EXCEPTION.match(text.partition(":")[2])
+                outcome = Ending.UNCLASSIFIED if doubt else Ending.ASSERTION_FAILED
             else:
                 doubt = _NO_ERROR.search(match[0]) or _ANY_ASSERTION.search(output, match.start())
                 outcome = Ending.UNCLASSIFIED if doubt else Ending.ERROR
@@ -167,7 +178,8 @@ def _go(output: str) -> tuple[Ending, str] | None:
         text = head(re.sub(r"(?m)^\s+", "", testify[1]))
         if text.startswith("Received unexpected error"):
             return Ending.ERROR, text
-        return Ending.UNCLASSIFIED if _GO_ERROR.search(text) else Ending.ASSERTION_FAILED, text
+        is_check = _TESTIFY_COMPARISON.match(text) and not _GO_ERROR.search(text)
+        return Ending.ASSERTION_FAILED if is_check else Ending.UNCLASSIFIED, text
     if all(message.lower().startswith("unexpected error") for message in messages):
         return Ending.ERROR, head(messages[0])
     if all(_GO_COMPARISON.search(message) and not _GO_ERROR.search(message) for message in messages):
@@ -179,7 +191,7 @@ def verdict(status: int | None, output: str, evidence: tuple[Ending, str] | None
     """Return the verdict on a run that has not passed. ``status`` is None if it still runs after ``limit`` seconds."""
     if status is None:  # A failed test skips its clean-up, so a thread or a client can keep its process alive.
         ending = f"It was still running after {limit:.0f} s."
-        if not (evidence or _ANY_ASSERTION.search(output) or "✖ " in output):
+        if not (evidence or _ANY_ASSERTION.search(output) or _FAILED_SO_FAR.search(output)):
             return Ending.STALLED, ending
     else:
         ending = f"Signal {-status} ended it." if status < 0 else f"It exited with {status}."

@@ -95,6 +95,7 @@ def test_surefire_knows_the_subclasses_of_an_assertion() -> None:
     [
         ("AssertionError: 70\n", Ending.UNCLASSIFIED),
         ("✖ pays (2ms)\n", Ending.UNCLASSIFIED),
+        ("..F", Ending.UNCLASSIFIED),
         ("retrying\n", Ending.STALLED),
     ],
 )
