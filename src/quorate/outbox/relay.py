@@ -100,10 +100,9 @@ class Relay:
         Raises:
             UsageError: A setting of the producer is invalid, or the relay has been started before.
         """
-        if self._name:
+        if self._running is not None:
             raise UsageError("this relay has been started before; create a new one")
         publisher = self._new_publisher()
-        self._name = f"{socket.gethostname()[:200]}:{os.getpid()}:{uuid4().hex[:8]}"
         stop, signal = socket.socketpair()
         thread = threading.Thread(target=self._run, args=(publisher, stop), name="quorate-outbox", daemon=True)
         thread.start()
@@ -133,6 +132,8 @@ class Relay:
 
     def _relay(self, table: Table, publisher: Publisher, stop: int) -> None:
         """Publish until the relay is stopped. Raises DatabaseError, or KafkaException if the producer is unusable."""
+        # The new window hides how long events have waited, so it must not renew the lease of the last one.
+        self._name = f"{socket.gethostname()[:200]}:{os.getpid()}:{uuid4().hex[:8]}"
         read_at, busy = time.monotonic(), False
         try:
             while not self._stopping.is_set():

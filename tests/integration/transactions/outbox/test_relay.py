@@ -297,6 +297,18 @@ def test_relay_that_cannot_reach_one_partition_gives_up_the_lease(postgres: Data
             )
 
 
+@pytest.mark.slow
+def test_relay_that_reconnects_does_not_renew_its_old_lease(postgres: Database) -> None:
+    """Its new window hides that its events have waited, so it could hold the lease forever without reaching Kafka."""
+    postgres.add("order", (1, "a"))
+    holders = "select holder from quorate_outbox_lease"
+    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), Relay(postgres.url, "127.0.0.1:1"):
+        until(lambda: postgres.run(holders), "the relay has the lease")
+        first = postgres.run(holders)
+        postgres.run("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'quorate outbox'")
+        until(lambda: postgres.run(holders) != first, "the relay competes as a new one")
+
+
 def test_read_that_outlasts_the_lease_is_not_in_vain(postgres: Database, kafka: KafkaService, order: str) -> None:
     """Another relay has had the lease during each read."""
     postgres.add(order, (1, "a"))
