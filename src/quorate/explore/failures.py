@@ -61,8 +61,8 @@ _ASSERTION: Final = re.compile(
 )
 _DOUBT: Final = re.compile(
     # The assertion came with another exception, or says only that a call has failed.
-    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|Received message:|to throw "
-    r'|^_+ ERROR at setup of |"before (?:all|each)" hook'
+    r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|Received message:"
+    r'|to (?:not )?throw |promise rejected|^_+ ERROR at setup of |"before (?:all|each)" hook'
     r"|\[ERR_ASSERTION\](?!(?s:.*)(?:\+ expected - actual|operator: ))|operator: undefined"
     r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject)|rejects|throws)'"
     r"|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"

@@ -30,6 +30,7 @@ def test_real_output(path: Path) -> None:
     [
         "",
         "retrying after AssertionError\n",
+        "  ● pays\n\n    expect(received).resolves.toBe()\n\n    Received promise rejected instead of resolved\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: kafka: broker not available\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:9: Pay() = EOF, want nil\nFAIL\n",
         "--- FAIL: TestPay (0.00s)\n    pay_test.go:8: got 1 of expected 3\n    pay_test.go:9: EOF\nFAIL\n",
