@@ -2,6 +2,7 @@
 package shop
 
 import (
+	"errors"
 	"os"
 
 	"github.com/IBM/sarama"
@@ -18,7 +19,7 @@ func PlaceOrder(brokers []string, topic, item string) error {
 	// reuse a broken connection, so a new producer tries again.
 	config.Metadata.Retry.Max = 240
 	producer, err := sarama.NewSyncProducer(brokers, config)
-	for attempt := 1; err != nil && attempt < 12; attempt++ {
+	for attempt := 1; err != nil && !errors.Is(err, sarama.ErrOutOfBrokers) && attempt < 12; attempt++ {
 		producer, err = sarama.NewSyncProducer(brokers, config)
 	}
 	if err != nil {
