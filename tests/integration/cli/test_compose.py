@@ -448,8 +448,8 @@ def test_brokers_get_the_settings_of_their_controller(translate: Translate) -> N
     nodes["c"] = node(3, "controller", "CONTROLLER", NUM_PARTITIONS=6)
     found = translate(yaml.safe_dump({"services": nodes}))
     assert (found.services, found.set["kafka"]["num.partitions"]) == ("kafka=2", "6")
-    nodes["a"] = node(1, "broker", "PLAINTEXT", NUM_PARTITIONS=5)
-    with pytest.raises(UsageError, match=r"a: num.partitions \(.* has another value\)"):
+    nodes = {"a": node(1, "broker", "PLAINTEXT", NUM_PARTITIONS=5), "c": nodes["c"]}
+    with pytest.raises(UsageError, match=r"a: num.partitions \(c has another value\)"):
         translate(yaml.safe_dump({"services": nodes}))
 
 
