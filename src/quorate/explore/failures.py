@@ -79,7 +79,7 @@ _OTHER_EXCEPTION: Final = re.compile(
 _ANY_ASSERTION: Final = re.compile(
     r"Assert|ERR_ASSERTION|^E +(?:assert |Failed: (?!Timeout))|^FAIL: |<<< FAILURE!$|\borg\.mockito\.exceptions\."
     r"|expect\(received|^ *> *\d+ \|.*\bexpect[.(]|\bexpected (?:.* to |number of assertions)"
-    r"|\b(?:[Ee]xpected|actual):",
+    r"|\b(?:[Ee]xpected|actual):|^assertion (?:failed|`)",
     re.MULTILINE,
 )
 """A sign that an assertion may have failed. It accuses no test, and only prevents a harmless verdict."""

@@ -1,6 +1,6 @@
 """The verdicts on the output of test frameworks.
 
-The files in ``outputs`` are real. In many, a worker fails first, and in the other way than the test.
+The files in ``outputs`` are real, apart from paths and log lines. In many, a worker fails first, in the other way.
 """
 
 from pathlib import Path
@@ -50,7 +50,7 @@ def test_what_could_be_either_is_not_classified(output: str) -> None:
 @pytest.mark.parametrize("framework", ["node-tap", "node-spec", "jest", "mocha", "vitest", "junit", "pytest", "cargo"])
 def test_an_assertion_after_another_tests_error_proves_nothing(framework: str) -> None:
     assertion, error = (path.read_text("utf-8") for path in OUTPUTS if path.name.startswith(f"{framework}."))
-    assert classify(error + assertion)[0] is not Ending.ASSERTION_FAILED
+    assert classify(error + assertion)[0] is Ending.UNCLASSIFIED
     assert classify(assertion + error)[0] is Ending.ASSERTION_FAILED
 
 
