@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from tests.support.bank import Bank, until
+from tests.support.deadlines import SLACK, Clock, coordinator_clock
 
 from quorate.common.time_units import MILLISECOND
 from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
@@ -23,7 +24,7 @@ from quorate.transactions.executors.aio import StepHook, no_hook
 
 LONG_TIMEOUT = 60.0
 SHORT_TIMEOUT = 2.0
-"""The timeout of a transaction whose participant stops responding."""
+"""The time that a transaction has left when its participant stops responding."""
 WRITE = "update accounts set balance = balance + 1 where id = {}"
 BACK = "update accounts set balance = balance - 1 where id = {}"
 
@@ -41,10 +42,19 @@ async def maybe_await(found: Any) -> Any:
 class Program:
     """An application with a blocking or asyncio coordinator. Each has its own ``account``, to avoid lock waits."""
 
-    def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, watch: StepHook = no_hook) -> None:
+    def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, clock: Clock, watch: StepHook) -> None:
         self.account = account
-        self.bank = bank
-        self.coordinator = kind(decisions, bank.participants(), sweep_every=None, watch=watch)
+        self.clock = clock
+        self.coordinator = kind(decisions, bank.participants(), timeout=SLACK, sweep_every=None, watch=watch)
+
+    async def outcome(self, tx: Any, step: Callable[[], Any]) -> type[BaseException] | None:
+        """Run a step of the transaction shortly before its deadline, and return the type of its error."""
+        self.clock.leave(tx.gtid, SHORT_TIMEOUT)
+        try:
+            await maybe_await(step())
+        except TransactionError as error:
+            return type(error)
+        return None
 
     async def write(self, tx: Any, name: str, statement: str = WRITE) -> Any:
         """Run the statement on the named participant and return the connection."""
@@ -57,7 +67,7 @@ class Program:
     async def warm_up(self, *names: str) -> dict[str, int]:
         """Put a connection to each named participant in the pool, and return the PostgreSQL backend PIDs."""
         found: dict[str, int] = {}
-        tx = self.coordinator.transaction(timeout=LONG_TIMEOUT)
+        tx = self.coordinator.transaction()
         for name in names:
             connection = await self.write(tx, name, "select balance from accounts where id = {}")
             if name == "orders":
@@ -78,7 +88,7 @@ def run_with_both_coordinators(bank: Bank, folder: Path, body: Body, watch: Step
 
     def run(number: int, kind: Any) -> None:
         async def main() -> Any:
-            program = Program(kind, bank, folder / f"decisions {number}", number, watch)
+            program = Program(kind, bank, folder / f"decisions {number}", number, clock, watch)
             try:
                 return await body(program)
             finally:
@@ -93,14 +103,16 @@ def run_with_both_coordinators(bank: Bank, folder: Path, body: Body, watch: Step
         threading.Thread(target=run, args=arguments, daemon=True)
         for arguments in ((1, sync.Coordinator), (2, aio.Coordinator))
     ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(LONG_TIMEOUT)
-    assert sorted(found) == [1, 2], "a coordinator did not finish"
-    for result in found.values():
+    with coordinator_clock() as clock:
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(LONG_TIMEOUT)
+    # The first error is the cause. The other coordinator may only have waited for the failed one.
+    for result in found.copy().values():
         if isinstance(result, Exception):
             raise result
+    assert sorted(found) == [1, 2], "a coordinator did not finish"
     return [found[1], found[2]]
 
 
@@ -129,14 +141,6 @@ def stopped(*processes: int) -> Iterator[None]:
                 os.kill(process, signal.SIGCONT)
 
 
-async def outcome(ending: Any) -> type[BaseException] | None:
-    try:
-        await maybe_await(ending())
-    except TransactionError as error:
-        return type(error)
-    return None
-
-
 def balance(bank: Bank, name: str, account: int) -> int:
     run = bank.pg_run if name == "orders" else bank.my_run
     ((found,),) = run(f"select balance from accounts where id = {account}")
@@ -149,10 +153,10 @@ def test_stopped_postgres_backend(bank: Bank, tmp_path: Path, ending: str) -> No
 
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders")).values()
-        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
+        tx = program.coordinator.transaction()
         await program.write(tx, "orders")
         with stopped(process):
-            return await outcome(getattr(tx, ending))
+            return await program.outcome(tx, getattr(tx, ending))
 
     assert run_with_both_coordinators(bank, tmp_path, body) == [AbortedError if ending == "commit" else None] * 2
     until(lambda: bank.active_branches() == 0, "the stopped processes have ended")
@@ -162,9 +166,9 @@ def test_stopped_postgres_backend(bank: Bank, tmp_path: Path, ending: str) -> No
 def test_pooled_connection_with_a_stopped_backend_is_discarded(bank: Bank, tmp_path: Path) -> None:
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders")).values()
-        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
+        tx = program.coordinator.transaction()
         with stopped(process):
-            found = await outcome(lambda: tx.enlist("orders"))
+            found = await program.outcome(tx, lambda: tx.enlist("orders"))
             await maybe_await(tx.rollback())
         # The connection is not reused.
         assert process not in (await program.warm_up("orders")).values()
@@ -179,22 +183,24 @@ def test_backend_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
     """Each coordinator has its own thread. The other coordinator's backend may still be preparing."""
 
     def watch(when: str, point: str) -> None:
+        if (when, point) == ("after", "log: decide") and hasattr(own, "process"):
+            own.hurry()
         if (when, point) == ("before", "orders: commit") and hasattr(own, "process"):
             stop(own.process)
             del own.process
 
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders", "stock")).values()
-        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT * 2)
+        tx = program.coordinator.transaction()
         await program.write(tx, "orders")
         await program.write(tx, "stock", BACK)
-        own.process = process
+        own.process, own.hurry = process, lambda: program.clock.leave(tx.gtid, SHORT_TIMEOUT * 2)
         try:
-            return await outcome(tx.commit)
+            await maybe_await(tx.commit())
         finally:
             os.kill(process, signal.SIGCONT)
 
-    assert run_with_both_coordinators(bank, tmp_path, body, watch) == [None, None]
+    run_with_both_coordinators(bank, tmp_path, body, watch)
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1001, 1001]
     bank.check(moved=-2)
 
@@ -227,10 +233,10 @@ def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_
     ready = threading.Barrier(2, lambda: replicate("gone"))
 
     async def body(program: Program) -> Any:
-        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT * 2)
+        tx = program.coordinator.transaction()
         await program.write(tx, "orders")
         await asyncio.to_thread(ready.wait, LONG_TIMEOUT)
-        return await outcome(tx.commit)
+        return await program.outcome(tx, tx.commit)
 
     try:
         found = run_with_both_coordinators(bank, tmp_path, body)
@@ -249,12 +255,13 @@ def test_stopped_mariadb_server(bank: Bank, tmp_path: Path, at: str) -> None:
 
     async def body(program: Program) -> Any:
         await program.warm_up("orders" if at == "enlist" else "stock")
-        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
+        tx = program.coordinator.transaction()
         if not at.startswith("enlist"):
             await program.write(tx, "stock")
         await asyncio.to_thread(halt.wait, LONG_TIMEOUT)
         try:
-            found = await outcome((lambda: tx.enlist("stock")) if at.startswith("enlist") else getattr(tx, at))
+            step = (lambda: tx.enlist("stock")) if at.startswith("enlist") else getattr(tx, at)
+            found = await program.outcome(tx, step)
             if at.startswith("enlist"):
                 await maybe_await(tx.rollback())
         finally:
