@@ -89,8 +89,9 @@ class Bank:
     def roll_back_all(self) -> None:
         """Roll back the branches that a failed test left prepared, so that they do not block later tests.
 
-        The test's MariaDB connections are killed first, because they may still own some branches.
+        The test's connections are killed first, because they may still own branches and locks.
         """
+        self.pg_run("select pg_terminate_backend(pid) from pg_locks where relation = to_regclass('accounts')")
         others = "from information_schema.processlist where user <> 'system user' and id <> connection_id()"
         for (number,) in self.my_run(f"select id {others}"):
             with contextlib.suppress(pymysql.err.OperationalError):

@@ -21,13 +21,14 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres
 
 
 @pytest.fixture
-def bank(servers: tuple[Postgres, XaServer]) -> Iterator[Bank]:
+def bank(servers: tuple[Postgres, XaServer], request: pytest.FixtureRequest) -> Iterator[Bank]:
     """Yield a bank with fresh accounts, and check afterwards that the test left nothing prepared."""
     made = Bank(*servers)
     made.open()
+    failures = request.session.testsfailed
     yield made
     left = made.prepared()
-    if left:
+    if left or request.session.testsfailed > failures:
         made.roll_back_all()
     assert left == []
 
