@@ -1,9 +1,13 @@
 """Runs a branch of a transaction in the store step by step, so that a test can stop wherever a coordinator could."""
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
 
 from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
+from quorate.kv.protocol.lock_wait import LockWait
 from quorate.transactions import gtid as gtids
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
@@ -11,6 +15,13 @@ from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 SPACE = "test"
+
+
+@contextmanager
+def no_wait_for_locks() -> Iterator[None]:
+    """Let a client give up at once on a locked key, so that it needs no short timeout."""
+    with patch.object(LockWait, "next_pause", return_value=None):
+        yield
 
 
 class Steps:

@@ -8,10 +8,12 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
-from tests.support.intents import Steps
+from tests.support.intents import Steps, no_wait_for_locks
 from tests.support.kv_cluster import KEY, KvCluster
+from tests.support.processes import wait_until
 
 from quorate.cli.main import main
 from quorate.errors import UsageError
@@ -28,6 +30,7 @@ from quorate.kv.client.credentials import proof_from
 from quorate.kv.client.records import delete_prefix
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands, coordinator_auth, wire
+from quorate.kv.protocol.lock_wait import LockWait
 
 KEYS = ("a", "n", "z")
 
@@ -72,15 +75,18 @@ def test_readers_see_old_values_before_finish_without_waiting(kv: Client) -> Non
 def test_writer_waits_for_finish(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv)
     steps.prepare(*KEYS)
+    gtid = steps.gtid.text
     done: list[int] = []
     with cluster.client() as other:
-        writer = threading.Thread(target=lambda: done.append(other.put("a", b"mine")))
-        writer.start()
-        with pytest.raises(LockedError, match=f"keys are locked by transaction {steps.gtid.text}") as caught:
-            kv.put("n", b"impatient", timeout=3.0)
-        assert caught.value.transactions == [steps.gtid.text]
+        with no_wait_for_locks(), pytest.raises(LockedError, match=f"keys are locked by transaction {gtid}") as caught:
+            kv.put("n", b"impatient")
+        assert caught.value.transactions == [gtid]
         assert not caught.value.maybe_done
         assert isinstance(caught.value, DeadlineExceededError)
+        writer = threading.Thread(target=lambda: done.append(other.put("a", b"mine")))
+        with patch.object(LockWait, "next_pause", autospec=True, side_effect=LockWait.next_pause) as pauses:
+            writer.start()
+            wait_until(lambda: pauses.call_count > 1, 60.0, "the writer has tried again")
         assert not done
         steps.finish()
         writer.join()

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import SECOND
 from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, Outcome
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
@@ -310,7 +310,6 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
     forgotten: bool,
 ) -> None:
     """PostgreSQL crashes during a one-phase commit, loses the whole transaction, and reuses its ID."""
-    monkeypatch.setattr(protocol, "DECISION_TIMEOUT", 500 * MILLISECOND)
     # Keep the WAL writer from flushing the transaction.
     bank.pg_run("alter system set wal_writer_delay = '10s'")
     bank.pg_run("select pg_reload_conf()")
@@ -328,6 +327,9 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
                 connection.execute("begin")
                 ((following,),) = connection.execute("select pg_current_xact_id()::text::bigint + 1")
                 connection.execute(others.encode())
+        # Only a doubt lasts until the time limit.
+        left = 0.5 if seen[-1] and expected is InDoubtError else TRANSACTION_TIMEOUT
+        monkeypatch.setattr(protocol, "DECISION_TIMEOUT", round((time.time() + left - tx._txn.gtid.deadline) * SECOND))
 
     try:
         # Repeat, because a checkpoint may still flush it.
@@ -337,7 +339,7 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
             with Coordinator(
                 decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
             ) as coordinator:
-                tx = coordinator.transaction(timeout=5.0)
+                tx = coordinator.transaction()
                 tx.enlist("orders").execute(PG_OUT)
                 if forgotten:
                     cast(Any, tx._txn.parts[0].participant)._setup.forget()

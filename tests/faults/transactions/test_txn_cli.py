@@ -18,6 +18,7 @@ from tests.support.bank_fixtures import only_mariadb
 from tests.support.clusters import running_cluster
 from tests.support.console import PAGES, Ui, log_in
 from tests.support.console import shown as console_page
+from tests.support.deadlines import SLACK
 from tests.support.processes import ROOT, free_ports
 
 from quorate.cli.commands.txn import needs_operator
@@ -98,23 +99,11 @@ class TxnCli:
         log = str(self.folder / self.decisions) if self.decisions.startswith(".") else self.decisions
         task: dict[str, Any] = {
             "postgres": self.bank.postgres.conninfo, "mariadb": self.bank.mariadb.parameters, "decisions": log,
-            "account": account, "strike": [when, point],
+            "account": account, "strike": [when, point], "timeout": timeout,
         }  # fmt: skip
         known = self._known()
-        while True:
-            words = [
-                sys.executable,
-                "-m",
-                "tests.faults.chaos.transactions.transfer_worker",
-                json.dumps({**task, "timeout": timeout}),
-            ]
-            done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120)
-            if (done.returncode, done.stdout) != (0, "survived\n"):
-                break
-            # Under load, the transaction timed out before it reached the point. Retry with a longer timeout.
-            assert self._known() == known
-            timeout *= 2
-            assert timeout < 60, done
+        words = [sys.executable, "-m", "tests.faults.chaos.transactions.transfer_worker", json.dumps(task)]
+        done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120)
         assert done.returncode == -9, done
         (name,) = self._known() - known
         return name
@@ -148,7 +137,7 @@ def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
     assert one["prepared"] == ["orders", "stock"]
     assert not one["overdue"]
     assert 0 <= one["age_seconds"] < 300
-    assert one["deadline"] == pytest.approx(one["began"] + 600_000, abs=1)
+    assert one["deadline"] == pytest.approx(one["began"] + (600 + SLACK) * 1000, abs=1)
     assert (found["foreign"], found["unreachable"], found["log_error"]) == ([], {}, None)
     status, out, _ = cli.run("list")
     header, row = out.splitlines()

@@ -18,6 +18,7 @@ from tests.support.databases import ON_MYSQL, why_no_postgres
 from tests.support.databases import Postgres as Server
 from tests.support.processes import free_ports
 
+from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, MariaDB, Postgres, aio
 from quorate.transactions.errors import ConfigurationError
@@ -353,8 +354,9 @@ def start_coordinator(kind: Any, decisions: Path, participants: list[Any]) -> No
 
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
 def test_unusable_server_is_reported_at_startup(
-    small: Server, tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture
+    small: Server, tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", MINUTE)
     (port,) = free_ports(1)
     unreachable = Postgres("away", f"host=127.0.0.1 port={port} dbname=shop user=app")
     with caplog.at_level(logging.WARNING, "quorate.transactions"):

@@ -11,6 +11,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.bank import until
 from tests.support.clusters import running_cluster, store_client
+from tests.support.deadlines import SLACK, slow_coordinator_clock
 
 from quorate.kv.client.sync import Client
 from quorate.testing import KvService
@@ -123,10 +124,11 @@ def test_recovery_after_coordinator_crash(stores: Stores, crash_point: str, move
             raise SimulatedCrash
 
     with stores.coordinator(watch) as dying, stores.coordinator() as other:
-        tx = dying.transaction(timeout=4.0)
-        stores.move(tx, 3)
-        with pytest.raises(SimulatedCrash):
-            tx.commit()
+        with slow_coordinator_clock():
+            tx = dying.transaction(timeout=SLACK)
+            stores.move(tx, 3)
+            with pytest.raises(SimulatedCrash):
+                tx.commit()
 
         def swept() -> bool:
             report = other.sweep()

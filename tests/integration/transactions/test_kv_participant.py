@@ -7,17 +7,17 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock, patch
 
 import pytest
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.clusters import http_addresses, running_cluster, store_client
+from tests.support.deadlines import SLACK, slow_coordinator_clock
 from tests.support.decisions import decide_only, stored_records
-from tests.support.intents import SPACE, Steps
+from tests.support.intents import SPACE, Steps, no_wait_for_locks
 from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
 
@@ -27,7 +27,6 @@ from quorate.kv.client.errors import DeadlineExceededError
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
-from quorate.kv.protocol.lock_wait import LockWait
 from quorate.optimistic import retry
 from quorate.testing import KvService
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
@@ -86,25 +85,6 @@ def crash_at(point: str, when: str = "before") -> Callable[[str, str], None]:
             raise SimulatedCrash
 
     return watch
-
-
-@contextmanager
-def slow_coordinator_clock() -> Iterator[None]:
-    """Set the coordinators' clock back by ``TRANSACTION_TIMEOUT``.
-
-    A transaction that begins now is at its deadline for the store and for later recovery, while its coordinator has the
-    whole timeout. A short timeout could end during a stall, before the step that the test is about.
-    """
-    clock = Mock(wraps=time, time=lambda: time.time() - TRANSACTION_TIMEOUT)
-    with patch("quorate.transactions.engine.time", clock), patch("quorate.transactions.executors.blocking.time", clock):
-        yield
-
-
-@contextmanager
-def no_wait_for_locks() -> Iterator[None]:
-    """Let a client give up at once on a locked key, so that it needs no short timeout."""
-    with patch.object(LockWait, "next_pause", return_value=None):
-        yield
 
 
 def outcome(kv: Client, gtid: str) -> int:
@@ -232,7 +212,7 @@ def test_transaction_of_a_crashed_coordinator_is_resolved(
     dead = coordinator(cluster, watch=crash_at(point, when))
     # An undecided transaction is aborted only after its deadline.
     with nullcontext() if committed else slow_coordinator_clock():
-        tx = dead.transaction()
+        tx = dead.transaction(timeout=SLACK)
         tx.kv.put(ATTACHED_KEY, b"new")
         for key in KEYS:
             tx.enlist(STORE).put(key, b"new")
@@ -398,7 +378,7 @@ def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, tmp_path: Pa
         watch=crash_at("inventory: prepare", "after"),
     )  # fmt: skip
     with slow_coordinator_clock():
-        tx = dead.transaction(timeout=TRANSACTION_TIMEOUT)
+        tx = dead.transaction(timeout=SLACK)
         store = tx.enlist("inventory")
         for key in KEYS:
             store.put(key, b"new")

@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.decisions import drop_database_logs
 
+from quorate.common.time_units import MINUTE
 from quorate.transactions import Postgres
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.sync import Coordinator
@@ -36,6 +37,7 @@ def test_autogenerate_leaves_the_tables_alone(
     bank: Bank, server: str, options: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The steps of Alembic's tutorial, for an application without models, whose migration drops every table."""
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", MINUTE)
     for first, second in (bank.participants(), bank.participants()[::-1]):
         with Coordinator(first, [second], space=first.name, sweep_every=None):
             """Each database gets the tables of the log, and those of a participant."""

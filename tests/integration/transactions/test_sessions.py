@@ -14,6 +14,7 @@ import pymysql
 import pytest
 from psycopg.rows import dict_row
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.deadlines import SLACK, Clock, coordinator_clock
 
 from quorate.transactions import AbortedError, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
@@ -111,11 +112,14 @@ def test_connections_use_the_configured_options(bank: Bank, decisions: Path) -> 
 class PrepareBlocker:
     """Inserts a branch's witness row without committing, which blocks the prepare until the coordinator gives up."""
 
-    def __init__(self, bank: Bank) -> None:
+    def __init__(self, bank: Bank, clock: Clock) -> None:
+        self._clock = clock
+        self._gtid = ""
         self._connection = bank.my()
         self._connection.autocommit(False)
 
     def insert(self, gtid: str) -> None:
+        self._gtid = gtid
         found = parse(gtid)
         assert found is not None
         with self._connection.cursor() as cursor:
@@ -124,6 +128,8 @@ class PrepareBlocker:
             )
 
     def watch(self, when: str, point: str) -> None:
+        if (when, point) == ("after", "log: write the enrollment's register"):  # the last step before the prepare
+            self._clock.leave(self._gtid, 2.0)
         if (when, point) == ("before", "stock: rollback"):
             self._connection.rollback()
 
@@ -133,7 +139,7 @@ class PrepareBlocker:
 
 @pytest.fixture
 def blocker(bank: Bank) -> Iterator[PrepareBlocker]:
-    with contextlib.closing(PrepareBlocker(bank)) as made:
+    with coordinator_clock() as clock, contextlib.closing(PrepareBlocker(bank, clock)) as made:
         yield made
 
 
@@ -143,7 +149,7 @@ def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: P
         decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
     ) as coordinator:
         connection = bank.my()
-        tx = coordinator.transaction(timeout=5.0)
+        tx = coordinator.transaction(timeout=SLACK)
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist(connection, resource="stock").cursor() as cursor:
             cursor.execute(MY_IN)
@@ -174,7 +180,7 @@ async def _check_timed_out_async_connection(bank: Bank, decisions: Path, blocker
         decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
     ) as coordinator:
         connection = await aiomysql.connect(**parameters, autocommit=True)
-        tx = coordinator.transaction(timeout=5.0)
+        tx = coordinator.transaction(timeout=SLACK)
         await (await tx.enlist("orders")).execute(PG_OUT)
         async with (await tx.enlist(connection, resource="stock")).cursor() as cursor:
             await cursor.execute(MY_IN)

@@ -255,8 +255,8 @@ def test_batched_reads_must_share_one_session(ensemble: str, monkeypatch: pytest
         with monkeypatch.context() as patch:
             patch.setattr(client, "get_async", get_async)
             with pytest.raises(EnsembleError, match="the session changed during the request"):
-                connection.request([get("/"), get("/")], 5.0)
-        assert len(connection.request([get("/"), get("/")], 5.0)) == 2
+                connection.request([get("/"), get("/")], 60.0)
+        assert len(connection.request([get("/"), get("/")], 60.0)) == 2
 
 
 def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: str, space: str) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from examples.folder import Folder
+from tests.support.deadlines import SLACK, slow_coordinator_clock
 
 from quorate import transactions
 from quorate.transactions.sync import Coordinator
@@ -19,9 +20,7 @@ from quorate.transactions.sync import Coordinator
 
 def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lambda when, point: None) -> Coordinator:
     participants = [transactions.Postgres("orders", task["postgres"]), Folder("reports", task["folder"])]
-    return Coordinator(
-        Path(task["decisions"]), participants, timeout=task.get("timeout", 5.0), sweep_every=None, watch=watch
-    )
+    return Coordinator(Path(task["decisions"]), participants, timeout=SLACK, sweep_every=None, watch=watch)
 
 
 def write(coordinator: Coordinator, key: str) -> None:
@@ -37,4 +36,5 @@ def die(task: dict[str, Any]) -> None:
         if [at, where] == task["strike"]:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    write(coordinator_of(task, watch), task["key"])
+    with slow_coordinator_clock():
+        write(coordinator_of(task, watch), task["key"])

@@ -18,10 +18,10 @@ from tests.support.databases import Postgres, why_no_postgres
 from tests.support.ensembles import OURS, THEIRS
 
 ACCOUNTS = 64
-TIMEOUT = 5.0
+TIMEOUT = 0.5
 BANK = "/bank"
 AT_ONCE = 6
-"""The number of transactions started in parallel. It is small because their timeout is short."""
+"""The number of transactions started in parallel."""
 Point = tuple[str, str]
 
 

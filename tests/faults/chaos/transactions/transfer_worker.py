@@ -4,8 +4,8 @@ Its only argument is a task in JSON::
 
     {"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}
 
-``crash_point`` is the crash point. With ``znodes``, a path, the money goes from PostgreSQL to a child of that znode.
-Without ``crash_point`` the worker keeps transferring 1 on random accounts, and prints ``<outcome> <account>`` for
+``strike`` is the crash point. With ``znodes``, a path, the money goes from PostgreSQL to a child of that znode.
+Without ``strike`` the worker keeps transferring 1 on random accounts, and prints ``<outcome> <account>`` for
 each transfer.
 """
 
@@ -22,6 +22,7 @@ from typing import Any
 import psycopg
 import pymysql
 from tests.support.databases import XaDatabase
+from tests.support.deadlines import SLACK, slow_coordinator_clock
 
 from quorate import transactions
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
@@ -72,7 +73,7 @@ def move_to_znode(coordinator: Coordinator, znodes: str, account: int, amount: i
 
 
 def warm_up(coordinator: Coordinator, *names: str) -> None:
-    """Open and check the connections in advance, because the transaction under test has a short timeout."""
+    """Open and check the connections in advance, so that those steps are no part of the transaction under test."""
     first = coordinator.transaction(timeout=60.0)
     for name in names or ("orders", "stock"):
         first.enlist(name)
@@ -87,16 +88,14 @@ def die(task: dict[str, Any]) -> None:
         if armed and at == when and where == point:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    coordinator = coordinator_of(task, watch)
-    warm_up(coordinator, *(["orders"] if "znodes" in task else []))
-    armed = True
-    if "znodes" in task:
-        move_to_znode(coordinator, task["znodes"], task["account"], AMOUNT)
-    else:
-        # On a busy machine a transaction may time out before its point. The next one then takes the fault.
-        while move(coordinator, task["account"], AMOUNT) == "aborted":
-            pass
-    sys.stdout.write("survived\n")
+    coordinator = coordinator_of(task | {"timeout": task["timeout"] + SLACK}, watch)
+    with slow_coordinator_clock():
+        warm_up(coordinator, *(["orders"] if "znodes" in task else []))
+        armed = True
+        if "znodes" in task:
+            move_to_znode(coordinator, task["znodes"], task["account"], AMOUNT)
+        else:
+            sys.stdout.write(f"{move(coordinator, task['account'], AMOUNT)}\n")
 
 
 def work(task: dict[str, Any]) -> None:

@@ -101,7 +101,9 @@ def test_deferred_commits_are_bounded(tmp_path: Path) -> None:
 def test_deferred_commits_are_bounded_with_asyncio(tmp_path: Path) -> None:
     async def main() -> None:
         slow = SlowAsync()
-        async with AsyncCoordinator(tmp_path / "log", [slow], acknowledge="decided", sweep_every=None) as coordinator:
+        async with AsyncCoordinator(
+            tmp_path / "log", [slow], acknowledge="decided", sweep_every=None, timeout=3600
+        ) as coordinator:
 
             async def transact() -> None:
                 async with coordinator.transaction() as tx:

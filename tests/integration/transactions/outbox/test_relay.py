@@ -428,7 +428,9 @@ def test_relay_reconnects_to_the_database(database: Database, kafka: KafkaServic
 
 
 @pytest.mark.slow
-def test_relay_leaves_a_frozen_backend(postgres: Database, kafka: KafkaService, order: str) -> None:
+def test_relay_leaves_a_frozen_backend(
+    postgres: Database, kafka: KafkaService, order: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """The kernel still acknowledges each packet, so no timeout of TCP ends the wait."""
     asleep = (
         "select pid from pg_locks join pg_stat_activity using (pid) "
@@ -440,7 +442,7 @@ def test_relay_leaves_a_frozen_backend(postgres: Database, kafka: KafkaService, 
         try:
             with patch("quorate.outbox.table._TIMEOUT", 200 * MILLISECOND):
                 backend.suspend()
-                until(lambda: "no response within 0.2 s" in relay.error, "the relay reports the wait")
+                until(lambda: "no response within 0.2 s" in caplog.text, "the relay reports the wait")
             postgres.add(order, (1, "a"))
             drain(postgres)
             until(lambda: not relay.error, "the relay has recovered")
