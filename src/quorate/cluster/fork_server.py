@@ -48,8 +48,6 @@ class Request(NamedTuple):
     """The options of ``quorate up``, without ``--with-parent``."""
     services: list[str]
     environment: dict[str, str]
-    group: int
-    """The process group to join, or 0 for a new one."""
     temporary_dir: str
     """The data directory, or "" if that is kept."""
 
@@ -176,7 +174,7 @@ class _Server:
         output, preexec = (job.channel.fileno(), job.errors), pdeathsig.die_with_parent(signal.SIGTERM)
         os.fchdir(job.directory)
         try:
-            job.process = launcher.launch("up", command, output, request.environment, (), preexec, request.group)
+            job.process = launcher.launch("up", command, output, request.environment, (), preexec)
         finally:
             os.chdir("/")
 
@@ -196,7 +194,6 @@ class _Server:
             self._selector.unregister(job.channel)
             if job.process is not None:
                 job.process.send_signal(signal.SIGTERM)
-                job.process.send_signal(signal.SIGCONT)  # Ctrl-Z may have stopped it
 
     def _finish(self, job: _Job) -> None:
         self._abandon(job)

@@ -70,9 +70,8 @@ def launch(
     environment: Mapping[str, str],
     inherited: Sequence[int],
     preexec: Callable[[], None],
-    group: int = 0,
 ) -> Process:
-    """Start a child. Raises OSError.
+    """Start a child in its own process group, which Ctrl-C does not reach. Raises OSError.
 
     Args:
         name: The name that ``ps`` shows for a forked child, after ``quorate``.
@@ -81,7 +80,6 @@ def launch(
         environment: All of its environment variables.
         inherited: The other descriptors that stay open in it.
         preexec: Called in the child before anything else.
-        group: The process group that it joins. By default it has its own, so that only the supervisor gets Ctrl-C.
     """
     program, arguments = list(command[: len(QUORATE)]), command[len(QUORATE) :]
     server = arguments[0] if program == QUORATE else "redis" if program == _REDIS_PROXY else ""
@@ -94,7 +92,7 @@ def launch(
             env=environment,
             pass_fds=inherited,
             preexec_fn=preexec,
-            process_group=group,
+            process_group=0,
         )
     _flush()
     # Signals wait until the child has dropped the supervisor's handlers.
@@ -104,7 +102,7 @@ def launch(
         if not pid:
             try:
                 preexec()
-                _reset(name, output, environment, {*inherited, *SHARED_DESCRIPTORS}, group)
+                _reset(name, output, environment, {*inherited, *SHARED_DESCRIPTORS})
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
                 _run(program, arguments)
             except BaseException as error:
@@ -137,11 +135,11 @@ def preload(subcommand: str) -> bool:
     return syscalls.thread_count() == 1
 
 
-def _reset(name: str, output: tuple[int, int], environment: Mapping[str, str], inherited: set[int], group: int) -> None:
+def _reset(name: str, output: tuple[int, int], environment: Mapping[str, str], inherited: set[int]) -> None:
     """Drop the supervisor's state in a forked child."""
     # The supervisor's objects must never be finalized here, because their descriptors' numbers are reused.
     gc.freeze()
-    os.setpgid(0, group)
+    os.setpgid(0, 0)
     signal.set_wakeup_fd(-1)
     for number in _SIGNALS:
         if callable(signal.getsignal(number)):

@@ -15,18 +15,19 @@ from quorate.testing.specs import Spec
 
 
 class SupervisorProcess:
-    """A ``quorate up`` that runs until ``close``. If this process is killed, it stops and cleans up by itself."""
+    """A ``quorate up`` that runs until ``close``. If this process is killed, it stops and cleans up by itself.
 
-    def __init__(
-        self, services: Iterable[str], options: Sequence[str], data_dir: str | None, *, own_group: bool = False
-    ) -> None:
+    It has its own process group, so it survives Ctrl-C for the tests' teardown. In the caller's group, its exit could
+    also orphan that group, to which the kernel then sends SIGHUP if one of its processes is stopped.
+    """
+
+    def __init__(self, services: Iterable[str], options: Sequence[str], data_dir: str | None) -> None:
         """Start the process. Any thread may do so.
 
         Args:
             services: The names of the services that ``options`` start.
             options: The options of ``quorate up`` that describe the services.
             data_dir: A directory that is kept, or None for a temporary one.
-            own_group: Whether it gets its own process group, where signals for the caller's group do not reach it.
         """
         self._temporary = not data_dir
         self.data_dir = data_dir or os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
@@ -35,8 +36,7 @@ class SupervisorProcess:
         self._services = list(services)
         self._owner = os.getpid()
         options = ["--faults", *options, f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
-        group, temporary_dir = 0 if own_group else os.getpgrp(), self.data_dir if self._temporary else ""
-        request = Request(options, self._services, os.environ.copy(), group, temporary_dir)
+        request = Request(options, self._services, os.environ.copy(), self.data_dir if self._temporary else "")
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
         self._process = fork_client.start(request, self._errors.fileno()) or subprocess.Popen(
             [*QUORATE, "up", f"--with-parent={os.getpid()}", *options],
@@ -44,7 +44,7 @@ class SupervisorProcess:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=self._errors,
-            process_group=0 if own_group else None,
+            process_group=0,
         )
 
     def connect(self, specs: Mapping[str, Spec] | None = None) -> ServiceSet:

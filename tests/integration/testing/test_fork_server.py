@@ -30,6 +30,20 @@ def log(event, arguments):
             file.write(f"{{arguments[event == 'compile']}}\\n")
 sys.addaudithook(log)
 """
+PAUSES_A_WORKER = """
+import os, signal, subprocess
+from quorate.testing import Cluster
+
+worker = subprocess.Popen(["sleep", "600"])
+try:
+    worker.send_signal(signal.SIGSTOP)
+    os.waitpid(worker.pid, os.WUNTRACED)
+    with Cluster(kv=1):
+        pass
+    assert os.waitpid(worker.pid, os.WCONTINUED | os.WNOHANG) == (0, 0)
+finally:
+    worker.kill()
+"""
 PROGRAM = """
 import os, sys, time
 from quorate.testing import Cluster
@@ -77,7 +91,6 @@ def test_a_cluster_gets_the_current_environment_and_directory(folder: str, monke
         monkeypatch.setenv("TMPDIR", folder)
         with Cluster(kv=1, data_dir="data") as second:
             assert supervisor_of(first).ppid() == supervisor_of(second).ppid() != os.getpid()
-            assert os.getpgid(supervisor_of(second).pid) == os.getpgrp(), "Ctrl-C must reach it"
             assert Path(folder, "data", CONTROL).read_text().startswith(folder)
             assert Path(folder, "data", KEY).read_text() != Path(first.data_dir, KEY).read_text()
     assert os.listdir(folder) == ["data"]
@@ -199,12 +212,19 @@ def test_a_program_leaves_nothing_at_its_exit(
         assert (running_in_session(process.pid), os.listdir(folder)) == ([], [])
 
 
-@pytest.mark.parametrize("number", [pytest.param(signal.SIGINT, marks=pytest.mark.soak), signal.SIGKILL])
+@pytest.mark.parametrize("number", [pytest.param(signal.SIGINT, marks=pytest.mark.slow), signal.SIGKILL])
 def test_a_signal_for_the_process_group_leaves_nothing(folder: str, number: signal.Signals) -> None:
     with program(folder, "wait") as (process, _):
         os.killpg(process.pid, number)
         wait_until(lambda: not running_in_session(process.pid), TIMEOUT_S, "the end of all processes")
         assert os.listdir(folder) == []
+
+
+@pytest.mark.slow
+def test_closing_a_cluster_sends_no_signal_to_its_program() -> None:
+    """A process group gets SIGHUP if it has a stopped process, and loses its last member with a parent outside it."""
+    command = [sys.executable, "-c", PAUSES_A_WORKER]
+    subprocess.run(command, start_new_session=True, preexec_fn=restore_signals, timeout=TIMEOUT_S, check=True)
 
 
 def test_a_forked_child_neither_closes_nor_keeps_its_parents_cluster(folder: str) -> None:

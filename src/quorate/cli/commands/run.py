@@ -152,8 +152,7 @@ def start(arguments: argparse.Namespace, names: Collection[str], data_dir: str |
     """Start the cluster that the options describe."""
     options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
     options.append("--console-port=0")
-    # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
-    return SupervisorProcess(names, options, data_dir, own_group=True)
+    return SupervisorProcess(names, options, data_dir)
 
 
 def _check_rules(data_dir: str) -> int:
