@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -55,7 +56,7 @@ services:
       {REDIS_REPLICATION_MODE: slave, REDIS_MASTER_HOST: master, REDIS_PASSWORD: ä b, REDIS_MASTER_PASSWORD: ä b}
   master:
     image: docker.io/library/redis:7
-    command: sh -c 'exec redis-server --requirepass "$$SECRET"'
+    command: sh -c 'exec redis-server --requirepass "$$SECRET" --rename-command KEYS "" --rename-command DBSIZE n'
     environment: {SECRET: ä b}
     ports: ["${ONE:-6379}:6379"]
   sentinel:
@@ -77,6 +78,7 @@ import os, sys, redis
 one, two, _ = map(int, sys.argv[1:])
 sentinel = redis.Sentinel([("127.0.0.1", two)], password="ä b", socket_timeout=100)
 assert sentinel.discover_master("shop")[1] == one and sentinel.master_for("shop").set("key", 1)
+assert sentinel.master_for("shop").execute_command("n") == 1
 assert (os.environ["REDIS_SENTINEL_MASTER"], os.environ["REDIS_PASSWORD"]) == ("shop", "ä b")
 """
 REDIS_DEFAULTS = {"appendonly": "no", "save": "3600 1 300 100 60 10000"}
@@ -245,9 +247,67 @@ def test_only_the_first_cluster_of_a_service_starts(translate: Translate, capsys
     assert capsys.readouterr().err.count("(a second ") == 3
 
 
+def _kraft_node(number: int, hosts: list[str]) -> dict[str, object]:
+    voters = ",".join(f"{other}@{host}:9093" for other, host in enumerate(hosts, 1))
+    values = {"NODE_ID": number, "PROCESS_ROLES": "broker,controller", "CONTROLLER_QUORUM_VOTERS": voters}
+    values |= {"LISTENERS": "PLAINTEXT://:9092,CONTROLLER://:9093", "CONTROLLER_LISTENER_NAMES": "CONTROLLER"}
+    return {"image": "apache/kafka", "environment": {f"KAFKA_{name}": value for name, value in values.items()}}
+
+
+def _zookeeper_node(number: int, hosts: list[str]) -> dict[str, object]:
+    lines = [f"server.{n}={'0.0.0.0' if n == number else host}:2888:3888;2181" for n, host in enumerate(hosts, 1)]
+    return {"image": "zookeeper", "environment": {"ZOO_MY_ID": number, "ZOO_SERVERS": " ".join(lines)}}
+
+
+def _consul_node(number: int, hosts: list[str]) -> dict[str, object]:
+    return {"image": "consul", "command": f"agent -retry-join {hosts[0]}:8301" if number > 1 else "agent -dev"}
+
+
+@pytest.mark.parametrize("node", [_kraft_node, _zookeeper_node, _consul_node])
+def test_clusters_of_several_members_are_not_merged(
+    translate: Translate, node: Callable[[int, list[str]], dict[str, object]], capsys: pytest.CaptureFixture[str]
+) -> None:
+    services = {
+        f"{cluster}{number}": node(number, [f"{cluster}-1", f"{cluster}-2"]) | {"hostname": f"{cluster}-{number}"}
+        for number in (2, 1)
+        for cluster in "ab"
+    }
+    translate(yaml.safe_dump({"services": services}, sort_keys=False))
+    report = capsys.readouterr().err
+    assert "for a2 on a free port, a1 on a free port\n" in report
+    assert re.findall(r"not starting (\w+) \(a second ", report) == ["b2", "b1"]
+
+
+@pytest.mark.parametrize(("variable", "port"), [("", 2181), (", ZOO_PORT: 2182", 2182)])
+def test_zookeeper_3_4_has_a_client_port(translate: Translate, variable: str, port: int) -> None:
+    values = f"ZOO_MY_ID: 1, ZOO_SERVERS: 'server.1=a:2888:3888'{variable}"
+    found = translate(f"services: {{a: {{image: 'zookeeper:3.4', ports: ['4000:{port}'], environment: {{{values}}}}}}}")
+    assert found.port == {"zookeeper/1": 4000}
+
+
+def test_each_replica_gets_a_port_of_the_range(translate: Translate) -> None:
+    sentinel = "{image: bitnami/redis-sentinel, ports: ['4000-4001:26379'], scale: 3}"
+    found = translate(f"services: {{a: {{image: redis}}, b: {sentinel}}}")
+    assert (found.services, found.port) == ("redis=1,sentinel=3", {"sentinel/1": 4000, "sentinel/2": 4001})
+
+
+def test_bitnami_images_share_their_variables_and_a_folder(translate: Translate, file: Path) -> None:
+    (file.parent / "overrides.conf").write_text("rename-command FLUSHALL ''\nrename-command FLUSHDB ''")
+    values = {"REDIS_PORT_NUMBER": 1, "REDIS_SENTINEL_PORT_NUMBER": 2, "REDIS_MASTER_SET": "shop"}
+    volumes = [".:/opt/bitnami/redis/mounted-etc"]
+    master = {"image": "bitnami/redis", "environment": values, "ports": ["4000:1"], "volumes": volumes}
+    sentinel = {"image": "bitnami/redis-sentinel", "environment": values, "ports": ["4001:2"]}
+    found = translate(yaml.safe_dump({"services": {"a": master, "b": sentinel}}))
+    assert found.port == {"redis/1": 4000, "sentinel/1": 4001}
+    assert found.set["redis"] == {"rename-command": 'FLUSHALL "" FLUSHDB ""'}
+
+
 @pytest.mark.parametrize(
     ("services", "message"),
     [
+        ("{a: {image: apache/kafka, ports: ['1:1', '2:2'], environment: ['KAFKA_LISTENERS=IN://a:1,OUT://pc:2',"
+         " KAFKA_INTER_BROKER_LISTENER_NAME=IN, 'KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:PLAINTEXT,OUT:SSL,"
+         "CONTROLLER:PLAINTEXT']}}", "a: the listener OUT uses SSL"),
         ("{a: {image: apache/kafka, environment: [KAFKA_LISTENERS=SSL://a:1, KAFKA_INTER_BROKER_LISTENER_NAME=SSL,"
          " 'KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,CONTROLLER:PLAINTEXT']}}", "a: the listener SSL uses SSL"),
         ("{a: {image: zookeeper, volumes: ['./z:/conf/zoo.cfg']}}", "/conf/zoo.cfg is not carried out"),
@@ -299,7 +359,6 @@ def test_what_cannot_be_carried_out_safely_is_refused(translate: Translate, serv
         ("image: redis, colour: red", "colour"),
         ("image: redis, build: .", "build"),
         ("image: redis, command: --no-such-option x", "no-such-option"),
-        ("image: redis, command: --rename-command KEYS a --rename-command EVAL b", "rename-command"),
         ("image: redis, command: --user alice on --user default on nopass ~* +@all", "user"),
         ("image: redis, command: --user default on nopass ~* +@all -@dangerous", "user"),
         ("image: redis, volumes: ['./bin:/usr/local/bin']", "/usr/local/bin"),

@@ -28,7 +28,7 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     chosen = up_options.services(arguments) if arguments.services else {}
     skipped: dict[str, str] = {}
     servers = list(_servers(path, set(chosen or SERVICES) - set(proxied), skipped))
-    groups = _groups(_without_controllers(servers, skipped), skipped)
+    groups = _groups(servers, skipped)
     _check_master(groups, skipped, path)
     counts = {name: chosen.get(name) or arguments.nodes or len(group) for name, group in groups.items()}
     settings = [f"{name}.{key}={text}" for name, group in groups.items() for key, text in _settings(group).items()]
@@ -50,12 +50,27 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
     return topics
 
 
-def _without_controllers(servers: list[images.Server], skipped: dict[str, str]) -> list[images.Server]:
+def _groups(servers: list[images.Server], skipped: dict[str, str]) -> _Groups:
+    """Return the members of each service's first cluster. The master is the first Redis server."""
+    groups: _Groups = {}
+    for service in dict.fromkeys(each.service for each in servers):
+        own = [each for each in servers if each.service == service]
+        linked = [each for each in own if each.port and each.peers is not None][:1]
+        for member in linked:
+            linked += [each for each in own if each not in linked and (each.joins(member) or member.joins(each))]
+        members = [each for each in own if each in linked] + [each for each in own if each.peers is None]
+        skipped |= {each.container.name: f"a second {service} cluster" for each in own if each not in members}
+        if members := _without_controllers(members, skipped):
+            groups[service] = [each._replace(replica=n) for each in members for n in range(each.container.count)]
+    return groups
+
+
+def _without_controllers(members: list[images.Server], skipped: dict[str, str]) -> list[images.Server]:
     """Move the settings of separate controllers to their brokers. They decide, for example, a new topic's defaults."""
-    others = [each for each in servers if each.port or each.service != "kafka"]
-    for container, service, _, settings, cluster, *_ in [each for each in servers if each not in others]:
+    others = [each for each in members if each.port or each.service != "kafka"]
+    for container, service, _, settings, *_ in [each for each in members if each not in others]:
         skipped[container.name] = "each broker is also a controller, with its settings"
-        for broker in [each for each in others if (each.service, each.cluster) == (service, cluster)]:
+        for broker in others:
             broker.container.unread |= container.unread
             for key, value in settings.items():
                 if not re.fullmatch(SERVICES[service].managed, key) and broker.settings.setdefault(key, value) != value:
@@ -63,29 +78,15 @@ def _without_controllers(servers: list[images.Server], skipped: dict[str, str]) 
     return others
 
 
-def _groups(servers: list[images.Server], skipped: dict[str, str]) -> _Groups:
-    """Return the members of each service's first cluster. The master is the first Redis server."""
-    groups: _Groups = {}
-    for server in servers:
-        group = groups.setdefault(server.service, [])
-        if server.cluster and any(other.cluster not in (None, server.cluster) for other in group):
-            skipped[server.container.name] = f"a second {server.service} cluster"
-            continue
-        group += [server, *[server._replace(port=0)] * (server.container.count - 1)]
-    for group in groups.values():
-        group.sort(key=lambda each: not each.cluster)
-    return groups
-
-
 def _check_master(groups: _Groups, skipped: Mapping[str, str], path: Path) -> None:
     servers = groups.get("redis", []) + groups.get("sentinel", [])
-    started = [each for each in servers if each.cluster and each.port]
+    started = [each for each in servers if each.peers is not None and not each.replica]
     masters = len(started) + list(skipped.values()).count("a second redis cluster")
-    if masters != 1 and any(each.cluster is None for each in servers):
+    if masters != 1 and any(each.peers is None for each in servers):
         message = f"replicas and sentinels need one Redis master with a known image, found {masters}"
         raise ConfigError(message, str(path))
     for each in servers:
-        if not each.cluster and started[0].settings.get("requirepass") not in (None, each.master_password):
+        if each.peers is None and started[0].settings.get("requirepass") not in (None, each.master_password):
             name = "masterauth" if each.service == "redis" else "auth-pass"
             each.container.unread[name] = f"a missing or wrong {name} (with Docker, the master would reject it)"
 
@@ -107,7 +108,7 @@ def _add_ports(arguments: argparse.Namespace, service: str, members: list[images
         return [each.container.name for each in members]
     shown = []
     for number, member in enumerate(members, 1):
-        if port := member.container.published(member.port):
+        if port := member.published:
             arguments.port = [f"{service}/{number}={port}", *arguments.port]
             shown.append(f"{member.container.name} on port {port}")
         else:
@@ -127,11 +128,9 @@ def _topics(brokers: list[images.Server], count: int) -> list[InitialTopic]:
 
 
 def _report_warnings(group: list[images.Server], report: Callable[[str], None]) -> None:
-    for server in group:
-        if not server.port:  # a further replica of a container that has been reported
-            continue
-        container = server.container
-        if closed := [str(port) for port in container.ports if port != container.published(server.port)]:
+    opened = {each.published for each in group}
+    for container in dict.fromkeys(each.container for each in group):
+        if closed := [str(port) for port in container.ports if port not in opened]:
             container.warnings.append(f"nothing listens on its other ports: {', '.join(closed)}")
         for line in dict.fromkeys(container.warnings):
             report(f"warning: {container.name}: {line.removeprefix('the environment: ')}")

@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 from collections.abc import Mapping
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ _ASSIGNMENT = re.compile(
     r"""(?m)^[ \t]*(?:export +)?([\w.-]+) *(?:([=:]) *|\r?$)(?:'([^']*)'|"((?:\\.|[^"\\])*)"|(.*))"""
 )
 _ADDRESS = r"|\d+\.\d+\.\d+\.\d+|\[?[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*\]?"
-_PORTS = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-\d+)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?")
+_PORTS = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-(\d+))?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?")
 _LAST_PORT = 65535
 
 
@@ -99,18 +100,27 @@ def _words(command: str | list[str] | None) -> list[str]:
 
 
 def _ports(service: Mapping[str, Any]) -> dict[int, int]:
-    found = {}
+    found: dict[int, int] = {}
     for entry in service.get("ports") or ():
         if not isinstance(entry, str):
             entry = f"{entry.get('published', '')}:{entry['target']}/{entry.get('protocol', 'tcp')}"
         match = _PORTS.fullmatch(entry)
-        if not match or any(int(number or 0) > _LAST_PORT for number in match.group(1, 2, 3)):
+        if not match or any(int(number or 0) > _LAST_PORT for number in match.group(1, 2, 3, 4)):
             raise ConfigError(f"invalid port {entry!r}, expected a form such as 6379:6379")
-        published, first, last, protocol = match.groups()
+        published, last_published, first, last, protocol = match.groups()
         if int(published or 0) and protocol in (None, "tcp"):
-            for offset, port in enumerate(range(int(first), int(last or first) + 1)):
-                found[int(published) + offset] = port
+            # A range of the host's ports for a single port gives one to each replica.
+            own = range(int(first), int(last) + 1) if last else repeat(int(first))
+            found |= zip(range(int(published), int(last_published or published) + 1), own, strict=False)
     return found
+
+
+def _hosts(name: str, service: Mapping[str, Any]) -> set[str]:
+    found = {name, service.get("hostname"), service.get("container_name")}
+    networks = service.get("networks")
+    for network in filter(None, networks.values() if isinstance(networks, dict) else ()):
+        found |= {network.get("ipv4_address"), *(network.get("aliases") or ())}
+    return set(filter(None, found))
 
 
 def _mounts(service: Mapping[str, Any], folder: Path) -> dict[str, Path | None]:
@@ -134,6 +144,7 @@ class Container:
     """One service of a compose file in ``folder``.
 
     Attributes:
+        hosts: The names and addresses under which other containers reach it.
         words: The entry point and the command.
         ports: The container's port for each fixed port of the host.
         mounts: The host's path for each path in the container, or None for a named volume, a config or a secret.
@@ -145,6 +156,7 @@ class Container:
         self.warnings: list[str] = []
         service = interpolate(service, variables, self.warnings)
         self.name = name
+        self.hosts = _hosts(name, service)
         self.keys = [key for key, value in service.items() if value]
         self.image = service["image"]
         self.count = int(service.get("scale") or (service.get("deploy") or {}).get("replicas", 1))
@@ -158,11 +170,10 @@ class Container:
         self.used_variables: list[str] = []
         self.unread: dict[str, str] = {}
 
-    def published(self, port: int) -> int:
-        """Return the host's port for one of the container's, or 0 if it has no fixed one."""
-        if self.on_host:
-            return port
-        return next((host for host, own in self.ports.items() if own == port), 0)
+    def published(self, port: int, replica: int = 0) -> int:
+        """Return the host's port for one of the container's, or 0 if it has no fixed one. Replicas count from 0."""
+        found = [port] if self.on_host else [host for host, own in self.ports.items() if own == port]
+        return found[replica] if replica < len(found) else 0
 
     def mount_of(self, path: str) -> str:
         """Return the innermost mount that contains ``path``, or an empty string."""

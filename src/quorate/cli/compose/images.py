@@ -4,7 +4,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from quorate.cli.compose import unread
@@ -16,9 +16,8 @@ from quorate.kafka.config import parser, script_variables, security, server, sup
 from quorate.sentinel.protocol import split_args
 from quorate.zookeeper.config import environment, sasl, unsupported_keys
 
-_SEVERAL = "several members"
-"""The ``cluster`` of every server that names other members."""
 _SCRIPT = "its script is not run, so its settings are unknown"
+_NOT_READ = "has no effect, because this image does not read it"
 _LOCAL = ("localhost", "127.0.0.1")
 _BITNAMI_KAFKA_CONFIG = "/bitnami/kafka/config"
 _JAVA_START = (
@@ -58,33 +57,52 @@ _REDIS_REFUSED = re.compile(r"user|aclfile|tls-.*|include|loadmodule")
 _REPEATABLE = ("client-output-buffer-limit", "rename-command", "save", "user")
 _BITNAMI_HARMLESS = r"(REDIS|VALKEY)_(DISABLE_COMMANDS|HOST|PORT|DATABASES?|IO_THREADS\w*|RDB_POLICY\w*)"
 _BITNAMI = {
-    "REDIS_(SENTINEL_)?PORT_NUMBER": "port",
-    "REDIS_AOF_ENABLED": "appendonly",
     "REDIS_MASTER_HOST": "replicaof",
     "REDIS_MASTER_PASSWORD": "masterauth",
+    "REDIS_(REPLICATION_MODE|MASTER_PORT_NUMBER|EXTRA_FLAGS)": "",
+    r"REDIS_(\w*(ANNOUNCE|RESOLVE)\w*|(SENTINEL_)?TLS_ENABLED=(no|false))": "",
+}
+_BITNAMI_SERVER = {"REDIS_PORT_NUMBER": "port", "REDIS_PASSWORD": "requirepass", "REDIS_AOF_ENABLED": "appendonly"}
+_BITNAMI_SENTINEL = {
+    "REDIS_SENTINEL_PORT_NUMBER": "port",
+    "REDIS_SENTINEL_PASSWORD": "requirepass",
     "REDIS_MASTER_SET": "master-name",
     "REDIS_SENTINEL_QUORUM": "quorum",
     "REDIS_SENTINEL_DOWN_AFTER_MILLISECONDS": "down-after-milliseconds",
     "REDIS_SENTINEL_FAILOVER_TIMEOUT": "failover-timeout",
-    "REDIS_(REPLICATION_MODE|PASSWORD|MASTER_PORT_NUMBER|EXTRA_FLAGS)": "",
-    r"REDIS_(\w*(ANNOUNCE|RESOLVE)\w*|(SENTINEL_)?TLS_ENABLED=(no|false))": "",
 }
+"""Each of the two images ignores the other's variables, which a shared ``env_file`` gives to both."""
 
 
 class Server(NamedTuple):
-    """A member of ``service`` on the container's ``port``. Members of one cluster have the same ``cluster``.
+    """A member of ``service`` on the container's ``port``, which is 0 for a separate controller of Kafka.
 
-    A separate controller of Kafka has the port 0.
+    ``peers`` has the addresses through which it finds its cluster. It is None for replicas and sentinels of Redis.
     """
 
     container: Container
     service: str
     port: int
     settings: dict[str, str]
-    cluster: object = None
+    peers: set[tuple[str, object]] | None
     host: str = ""
     topics: Sequence[server.InitialTopic] = ()
     master_password: str = ""
+    replica: int = 0
+
+    @property
+    def published(self) -> int:
+        """The host's port for its clients, or 0."""
+        return self.container.published(self.port, self.replica)
+
+    def joins(self, other: "Server") -> bool:
+        """Return whether it names the other server, or one of its peers."""
+        return any(peer[0] in other.container.hosts or peer in (other.peers or ()) for peer in self.peers or ())
+
+
+def _peers(container: Container, addresses: Iterable[tuple[str, object]]) -> set[tuple[str, object]]:
+    """Return the addresses that mean the same in other containers."""
+    return {each for each in addresses if container.on_host or each[0] not in (*_LOCAL, "0.0.0.0")}
 
 
 def _check_java(container: Container, handled: str, harmless: str = "") -> None:
@@ -120,7 +138,7 @@ def _kafka_environment(container: Container) -> dict[str, str]:
     found = {}
     for name, value in container.environment.items():
         if not _is_read(_original(container), name):
-            container.warnings.append(f"{name} has no effect, because this image does not read it")
+            container.warnings.append(f"{name} {_NOT_READ}")
         elif name.startswith("KAFKA_SSL_"):
             container.warnings.append("KAFKA_SSL_* has no effect here, because no listener with TLS is opened")
         else:
@@ -137,7 +155,8 @@ def _client_listener(container: Container, config: server.ServerConfig) -> tuple
     ranked = []
     for each in config.listeners:
         host, port = each.advertised or ("", 0)
-        rank = (not container.published(each.port), host not in _LOCAL, each.protocol != server.PLAINTEXT)
+        is_internal = host in container.hosts
+        rank = (not container.published(each.port), host not in _LOCAL, is_internal, each.protocol != server.PLAINTEXT)
         ranked.append((rank, each, host, port))
     _, listener, host, port = min(ranked, key=lambda entry: entry[0])
     if listener.protocol != server.PLAINTEXT:
@@ -173,10 +192,9 @@ def _kafka(container: Container) -> Server | str:
     config = parser.build(settings, variables.SOURCE, container.name, image.environ, ignored, serves=False)
     container.warnings += [each for each in ignored.warnings if not each.startswith("/")]  # not about this machine
     port, host = _client_listener(container, config) if config.listeners else (0, "")
-    controllers = {address for address, _ in config.voters.values() if address not in _LOCAL}
-    quorum = _SEVERAL if len(config.voters) > 1 else controllers or container.name
-    cluster = (set(old.servers), old.chroot) if old else quorum
-    return Server(container, "kafka", port, _kafka_settings(container, found), cluster, host, image.initial_topics)
+    addresses = [(each, (number, old.chroot)) for each, number in old.servers] if old else config.voters.values()
+    peers = _peers(container, addresses)
+    return Server(container, "kafka", port, _kafka_settings(container, found), peers, host, image.initial_topics)
 
 
 def _zookeeper(container: Container) -> Server | str:
@@ -189,7 +207,8 @@ def _zookeeper(container: Container) -> Server | str:
         raise ConfigError(f"it uses logins; {_USE_SECURITY}")
     found, read = environment.written(values, image)
     config = environment.parse(values, lambda path: b"", lambda path: False, image_name=image)
-    _check_java(container, "|".join(["ALLOW_ANONYMOUS_LOGIN", *map(re.escape, read)]), _ZOOKEEPER_VARIABLES)
+    handled = ["ALLOW_ANONYMOUS_LOGIN", *map(re.escape, read), "" if config.client_address else "ZOO_PORT"]
+    _check_java(container, "|".join(handled), _ZOOKEEPER_VARIABLES)
     # `quorate up` has a shorter tick, and the limits of a session's timeout depend on it.
     settings = {"maxSessionTimeout": str(config.max_session_timeout), "tickTime": str(config.tick_time)}
     for key, value in found.items():
@@ -203,8 +222,10 @@ def _zookeeper(container: Container) -> Server | str:
         settings["4lw.commands.whitelist"] += ",srvr,mntr,cons"  # `quorate status` needs these.
     members = [key for key in found if key.startswith("server.")]
     unread.check(container, {"observer" for key in members if ":observer" in found[key]})
-    _, port = config.client_address or ("", 0)
-    return Server(container, "zookeeper", port, settings, _SEVERAL if len(members) > 1 else container.name)
+    # The image of ZooKeeper 3.4 always writes a clientPort.
+    _, port = config.client_address or ("", int(values.get("ZOO_PORT") or 2181))
+    peers = _peers(container, [(each.quorum.host, each.quorum.port) for each in config.ensemble.servers])
+    return Server(container, "zookeeper", port, settings, peers)
 
 
 def _arguments(container: Container, program: str) -> list[str]:
@@ -227,16 +248,20 @@ def _arguments(container: Container, program: str) -> list[str]:
 
 def _bitnami_redis(container: Container, words: list[str], is_sentinel: bool) -> tuple[dict[str, str], list[str]]:
     """Return the settings of Bitnami's variables, and the arguments that its script gives the server."""
-    password = "REDIS_SENTINEL_PASSWORD" if is_sentinel else "REDIS_PASSWORD"
-    container.used_variables += [each.replace("REDIS_", "(REDIS|VALKEY)_") for each in (password, *_BITNAMI)]
+    own, other = (_BITNAMI_SENTINEL, _BITNAMI_SERVER) if is_sentinel else (_BITNAMI_SERVER, _BITNAMI_SENTINEL)
+    container.used_variables += [each.replace("REDIS_", "(REDIS|VALKEY)_") for each in _BITNAMI | own | other]
     values = {name.replace("VALKEY_", "REDIS_"): value for name, value in container.environment.items() if value}
-    found = {"requirepass": values.get(password, ""), "quorum": "2" if is_sentinel else ""}
-    for pattern, key in _BITNAMI.items():
+    container.warnings += [f"{name} {_NOT_READ}" for name in other if name in values]
+    found = {"quorum": "2" if is_sentinel else ""}
+    for pattern, key in (_BITNAMI | own).items():
         for name in filter(re.compile(pattern).fullmatch, values):
             found[key] = values[name]
-    if values.get("REDIS_REPLICATION_MODE") not in ("slave", "replica"):
+    if is_sentinel or values.get("REDIS_REPLICATION_MODE") not in ("slave", "replica"):
         found.pop("replicaof", None)
-    files = [path for path in container.mounts if "/mounted-etc" in path]
+    folders = dict.fromkeys(re.findall(r"/opt/bitnami/[\w-]+/mounted-etc", " ".join(container.mounts)))
+    names = ("sentinel",) if is_sentinel else ("redis", "valkey", "overrides")
+    files = [f"{folder}/{name}.conf" for folder in folders for name in names]
+    files = [path for path in files if path in container.mounts or container.has_file(path)]
     return found, [*files, *words, *shlex.split(values.get("REDIS_EXTRA_FLAGS", ""))]
 
 
@@ -292,9 +317,9 @@ def _redis(container: Container) -> Server | str:
     service, port = ("sentinel", 26379) if is_sentinel else ("redis", 6379)
     settings = {key: text for key, text in found.items() if text and not re.fullmatch(_REDIS_LAYOUT, f"{key} {text}")}
     unread.check(container, filter(_REDIS_REFUSED.fullmatch, settings))
-    cluster = None if is_sentinel or "replicaof" in found else container.name
+    peers = None if is_sentinel or "replicaof" in found else _peers(container, ())
     port = int(found.get("port", port))
-    return Server(container, service, port, settings, cluster, master_password=found.get("masterauth", ""))
+    return Server(container, service, port, settings, peers, master_password=found.get("masterauth", ""))
 
 
 def _consul_flags(container: Container) -> list[str]:
@@ -323,6 +348,8 @@ def _consul(container: Container) -> Server | str:
     harmless = ("(?!CONSUL_).*", _OFFICIAL_MOUNTS) if re.fullmatch(_OFFICIAL, container.image) else ("", "")
     unread.check_others(container, _CONSUL_VARIABLES, *harmless)
     port = found.get("ports.http", default=8500)
+    joined = [each.value for key in ("start_join", "retry_join") for each in found.get(key, default=[])]
+    peers = _peers(container, [(re.sub(r":\d+$", "", address), address) for address in joined])
     layout = _CONSUL_LAYOUT + ("" if found.get("acl.enabled") else r"|acl\..*")
     found.values = {key: each for key, each in found.values.items() if not re.fullmatch(layout, key)}
     builder.apply_policies(found)
@@ -337,7 +364,7 @@ def _consul(container: Container) -> Server | str:
             settings[key] = json.dumps([each.value for each in value])
         else:
             settings[key] = str(value).lower() if isinstance(value, bool) else str(value)
-    return Server(container, "consul", port, settings, settings.get("datacenter", "dc1"))
+    return Server(container, "consul", port, settings, peers)
 
 
 READERS: dict[tuple[str, str], Callable[[Container], Server | str]] = {

@@ -6,6 +6,7 @@ The executable comes from the PATH, from the virtual environment, or from the pa
 import contextlib
 import glob
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
@@ -60,7 +61,12 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
         directives.pop("tls-port", None)
         directives |= {"port": 0, "unixsocket": "redis.sock"}
         directives |= {"replica-announce-ip": options.host_ip, "replica-announce-port": port}
-    return directives | {key: text for key, text in options.settings.get("redis", {}).items() if key != "requirepass"}
+    own = {key: text for key, text in options.settings.get("redis", {}).items() if key != "requirepass"}
+    # Unlike the other directives that can be repeated, this one takes a single pair.
+    if re.fullmatch(r"\S+ \S+( \S+ \S+)+", own.get("rename-command", "")):
+        words = own.pop("rename-command").split()
+        own |= {f"rename-command {command}": new for command, new in zip(words[::2], words[1::2], strict=True)}
+    return directives | own
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
