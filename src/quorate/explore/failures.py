@@ -63,6 +63,7 @@ _DOUBT: Final = re.compile(
     # The assertion came with another exception, or says only that a call has failed.
     r"^(?:During handling of|The above exception)|^\s*Caused by: |\.not\.toThrow\S*\(\)$|Received message:"
     r'|to (?:not )?throw |promise rejected|^_+ ERROR at setup of |"before (?:all|each)" hook'
+    r"|, in (?:setUp|asyncSetUp)$|: execution exceeded timeout of "
     r"|\[ERR_ASSERTION\](?!(?s:.*)(?:\+ expected - actual|operator: ))|operator: undefined"
     r"|operator: '(?:fail|ifError|doesNot(?:Throw|Reject)|rejects|throws)'"
     r"|\.Assert(?:ions)?\.fail\(.*\n(?!\s+at \S*org\.junit\.)"
