@@ -278,6 +278,22 @@ def test_clusters_of_several_members_are_not_merged(
     assert re.findall(r"not starting (\w+) \(a second ", report) == ["b2", "b1"]
 
 
+def test_brokers_may_name_different_members_of_an_ensemble(translate: Translate) -> None:
+    services = {f"z{number}": _zookeeper_node(number, ["z1", "z2"]) for number in (1, 2)}
+    for name, address in {"a": "z1:2181", "b": "z2:2181", "c": "z1:2181/other"}.items():
+        values = {"KAFKA_ZOOKEEPER_CONNECT": address, "KAFKA_ADVERTISED_LISTENERS": f"PLAINTEXT://{name}:9092"}
+        services[name] = {"image": "confluentinc/cp-kafka", "environment": values}
+    assert translate(yaml.safe_dump({"services": services})).services == "kafka=2,zookeeper=2"
+
+
+def test_agent_with_an_unknown_address_joins_the_first_other(
+    translate: Translate, capsys: pytest.CaptureFixture[str]
+) -> None:
+    found = translate("services: {a: {image: consul, command: agent -join 172.17.0.2}, b: {image: consul}}")
+    assert found.services == "consul=2"
+    assert "warning: a: no service has the address 172.17.0.2, so it joins b" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(("variable", "port"), [("", 2181), (", ZOO_PORT: 2182", 2182)])
 def test_zookeeper_3_4_has_a_client_port(translate: Translate, variable: str, port: int) -> None:
     values = f"ZOO_MY_ID: 1, ZOO_SERVERS: 'server.1=a:2888:3888'{variable}"

@@ -53,6 +53,7 @@ def apply(arguments: argparse.Namespace, report: Callable[[str], None]) -> list[
 def _groups(servers: list[images.Server], skipped: dict[str, str]) -> _Groups:
     """Return the members of each service's first cluster. The master is the first Redis server."""
     groups: _Groups = {}
+    servers = [_resolved(each, servers) for each in servers]
     for service in dict.fromkeys(each.service for each in servers):
         own = [each for each in servers if each.service == service]
         linked = [each for each in own if each.port and each.peers is not None][:1]
@@ -63,6 +64,24 @@ def _groups(servers: list[images.Server], skipped: dict[str, str]) -> _Groups:
         if members := _without_controllers(members, skipped):
             groups[service] = [each._replace(replica=n) for each in members for n in range(each.container.count)]
     return groups
+
+
+def _resolved(server: images.Server, servers: list[images.Server]) -> images.Server:
+    """Return the server with the further peers that its own stand for."""
+    if not (peers := server.peers):
+        return server
+    hosts = {peer.host for peer in peers}
+    if server.service == "kafka":  # Brokers may name different members of one ensemble.
+        for member in [each for each in servers if each.service == "zookeeper" and each.container.hosts & hosts]:
+            ensemble = member.container.hosts | {peer.host for peer in member.peers or ()}
+            peers = peers | {images.Peer(host, 0, peer.chroot) for host in ensemble for peer in peers}
+    agents = [each.container for each in servers if each.service == server.service == "consul"]
+    # Docker also gives containers addresses and names that the file does not show.
+    if len(agents) > 1 and not any(each.hosts & hosts for each in agents):
+        first = next(each.name for each in agents if each is not server.container)
+        server.container.warnings.append(f"no service has the address {min(hosts)}, so it joins {first}")
+        peers = peers | {images.Peer(first)}
+    return server._replace(peers=peers)
 
 
 def _without_controllers(members: list[images.Server], skipped: dict[str, str]) -> list[images.Server]:

@@ -120,7 +120,7 @@ def _hosts(name: str, service: Mapping[str, Any]) -> set[str]:
     networks = service.get("networks")
     for network in filter(None, networks.values() if isinstance(networks, dict) else ()):
         found |= {network.get("ipv4_address"), *(network.get("aliases") or ())}
-    return set(filter(None, found))
+    return set(filter(None, found)) - {"localhost"}
 
 
 def _mounts(service: Mapping[str, Any], folder: Path) -> dict[str, Path | None]:
@@ -163,6 +163,7 @@ class Container:
         self.environment = _environment(service, folder, variables)
         self.words = _words(service.get("entrypoint")) + _words(service.get("command"))
         self.on_host = service.get("network_mode") == "host"
+        self.shares_network = bool(re.match(r"host|service:", service.get("network_mode") or ""))
         self.has_ports = self.on_host or "ports" in self.keys
         self.ports = _ports(service)
         self.mounts = _mounts(service, folder)

@@ -74,17 +74,25 @@ _BITNAMI_SENTINEL = {
 """Each of the two images ignores the other's variables, which a shared ``env_file`` gives to both."""
 
 
+class Peer(NamedTuple):
+    """An address through which a server finds its cluster. Brokers in ZooKeeper mode also have a ``chroot``."""
+
+    host: str
+    port: int = 0
+    chroot: str = ""
+
+
 class Server(NamedTuple):
     """A member of ``service`` on the container's ``port``, which is 0 for a separate controller of Kafka.
 
-    ``peers`` has the addresses through which it finds its cluster. It is None for replicas and sentinels of Redis.
+    ``peers`` is None for the replicas and sentinels of Redis, which follow the one master.
     """
 
     container: Container
     service: str
     port: int
     settings: dict[str, str]
-    peers: set[tuple[str, object]] | None
+    peers: set[Peer] | None
     host: str = ""
     topics: Sequence[server.InitialTopic] = ()
     master_password: str = ""
@@ -97,12 +105,12 @@ class Server(NamedTuple):
 
     def joins(self, other: "Server") -> bool:
         """Return whether it names the other server, or one of its peers."""
-        return any(peer[0] in other.container.hosts or peer in (other.peers or ()) for peer in self.peers or ())
+        return any(peer.host in other.container.hosts or peer in (other.peers or ()) for peer in self.peers or ())
 
 
-def _peers(container: Container, addresses: Iterable[tuple[str, object]]) -> set[tuple[str, object]]:
+def _peers(container: Container, addresses: Iterable[Peer]) -> set[Peer]:
     """Return the addresses that mean the same in other containers."""
-    return {each for each in addresses if container.on_host or each[0] not in (*_LOCAL, "0.0.0.0")}
+    return {each for each in addresses if container.shares_network or each.host not in (*_LOCAL, "0.0.0.0")}
 
 
 def _check_java(container: Container, handled: str, harmless: str = "") -> None:
@@ -192,8 +200,8 @@ def _kafka(container: Container) -> Server | str:
     config = parser.build(settings, variables.SOURCE, container.name, image.environ, ignored, serves=False)
     container.warnings += [each for each in ignored.warnings if not each.startswith("/")]  # not about this machine
     port, host = _client_listener(container, config) if config.listeners else (0, "")
-    addresses = [(each, (number, old.chroot)) for each, number in old.servers] if old else config.voters.values()
-    peers = _peers(container, addresses)
+    addresses, chroot = (old.servers, old.chroot) if old else (config.voters.values(), "")
+    peers = _peers(container, [Peer(*address, chroot) for address in addresses])
     return Server(container, "kafka", port, _kafka_settings(container, found), peers, host, image.initial_topics)
 
 
@@ -224,7 +232,7 @@ def _zookeeper(container: Container) -> Server | str:
     unread.check(container, {"observer" for key in members if ":observer" in found[key]})
     # The image of ZooKeeper 3.4 always writes a clientPort.
     _, port = config.client_address or ("", int(values.get("ZOO_PORT") or 2181))
-    peers = _peers(container, [(each.quorum.host, each.quorum.port) for each in config.ensemble.servers])
+    peers = _peers(container, [Peer(each.quorum.host, each.quorum.port) for each in config.ensemble.servers])
     return Server(container, "zookeeper", port, settings, peers)
 
 
@@ -349,7 +357,7 @@ def _consul(container: Container) -> Server | str:
     unread.check_others(container, _CONSUL_VARIABLES, *harmless)
     port = found.get("ports.http", default=8500)
     joined = [each.value for key in ("start_join", "retry_join") for each in found.get(key, default=[])]
-    peers = _peers(container, [(re.sub(r":\d+$", "", address), address) for address in joined])
+    peers = _peers(container, [Peer(re.sub(r":\d+$", "", address)) for address in joined])
     layout = _CONSUL_LAYOUT + ("" if found.get("acl.enabled") else r"|acl\..*")
     found.values = {key: each for key, each in found.values.items() if not re.fullmatch(layout, key)}
     builder.apply_policies(found)
