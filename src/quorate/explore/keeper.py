@@ -47,8 +47,11 @@ def main(words: list[str]) -> None:
     os.close(opener)
     os.read(gate, 1)  # The pipe closes when the command starts. Until then, the socket's byte is for the child.
 
+    closed = threading.Event()
+
     def end_on_close() -> None:
         select.select([0], [], [])
+        closed.set()
         _signal(-command, signal.SIGINT)
         time.sleep(_GRACE)
         _signal(-command, signal.SIGKILL)
@@ -58,6 +61,12 @@ def main(words: list[str]) -> None:
     while (ended := os.wait())[0] != command:
         pass
     _signal(-command, signal.SIGKILL)
+    # SIGINT has not reached other groups. A test cluster's supervisor cleans up only now that its owner has ended.
+    deadline = time.monotonic() + _GRACE
+    with suppress(ChildProcessError):
+        while closed.is_set() and time.monotonic() < deadline:
+            if not os.waitpid(-1, os.WNOHANG)[0]:
+                time.sleep(_GRACE / 50)
     # The children of each killed process become this one's.
     with suppress(ChildProcessError, PermissionError):
         while True:

@@ -78,6 +78,19 @@ def test_a_script_whose_parent_is_a_client_is_a_worker(tmp_path: Path) -> None:
         assert failures.read(str(tmp_path), process.pid, "", clients={int(process.output().split()[0])}) is None
 
 
+def test_an_interrupted_commands_other_groups_can_clean_up(tmp_path: Path) -> None:
+    """A test cluster's supervisor gets no SIGINT. It removes its folder when its owner has ended."""
+    helper = (
+        "import os, time; owner = os.getppid(); print('ready', flush=True)\n"
+        "while os.getppid() == owner: time.sleep(0.1)\n"
+        f"os.rmdir({str(tmp_path)!r})"
+    )
+    command = "import subprocess, sys; subprocess.Popen(sys.argv[1:], process_group=0).wait()"
+    with closing(KeptProcess([*PYTHON, command, *PYTHON, helper], os.environ)) as process:
+        process.run(280, lambda: "ready" in process.output())
+    assert not tmp_path.exists()
+
+
 def test_the_users_sitecustomize_still_runs(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.mine = 7")
     environment = failures.environment({"PYTHONPATH": str(tmp_path)}, str(tmp_path))
