@@ -6,6 +6,7 @@ import os
 import tempfile
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
 from typing import Literal
@@ -88,8 +89,9 @@ class Cluster:
         if self.running:
             raise ClusterError("the cluster is already running")
         options = [] if timeout is None else ["--timeout", str(timeout)]
-        with tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
+        with ExitStack() as files:
             if self._security:
+                security = files.enter_context(tempfile.NamedTemporaryFile("w", encoding="utf-8"))
                 security.write(self._security)
                 security.flush()
                 options += ["--security", security.name]
@@ -99,7 +101,7 @@ class Cluster:
                 self._parts = self._supervisor.connect(self._specs)
             except BaseException as error:
                 self.close()
-                if isinstance(error, ClusterError):
+                if isinstance(error, ClusterError) and self._security:
                     raise ClusterError(str(error).replace(f"{security.name}: ", "")) from None
                 raise
         _RUNNING.add(self)
