@@ -20,6 +20,8 @@ from kazoo.exceptions import ConnectionLoss, NoNodeError, SessionExpiredError
 from quorate.testing.zookeeper import ZooKeeperService
 
 TIMEOUT = 60.0
+SESSION_TIMEOUT = 15.0
+"""A client leaves a silent server after two thirds of it. The rest is its time to reach another one."""
 RETRY = {"max_tries": -1, "max_delay": 0.3}
 ITEMS = 30
 
@@ -35,7 +37,7 @@ class Scenario:
         self._hosts = hosts
 
     def client(self) -> KazooClient:
-        client = KazooClient(self._hosts, timeout=6.0, connection_retry=RETRY, command_retry=RETRY)
+        client = KazooClient(self._hosts, timeout=SESSION_TIMEOUT, connection_retry=RETRY, command_retry=RETRY)
         self.clients.append(client)
         client.start(TIMEOUT)
         return client
