@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -50,6 +49,7 @@ class Watchdog:
     """Marks the run's processes, and fails a complete run that leaves one behind."""
 
     def __init__(self) -> None:
+        self._session: pytest.Session | None = None
         self._marker = 2**60 + secrets.randbits(48)
         # Its own session keeps Ctrl-C away from the watchdog.
         self._process = subprocess.Popen(
@@ -69,19 +69,19 @@ class Watchdog:
             if pid != os.getpid() and not any(helper in command for helper in helpers)
         }
 
-    @pytest.hookimpl(wrapper=True, trylast=True)
-    def pytest_sessionfinish(self, session: pytest.Session) -> Iterator[None]:
-        yield
-        if session.exitstatus != pytest.ExitCode.OK:
-            return
-        deadline = time.monotonic() + EXIT_TIMEOUT
-        while (leftovers := self._leftovers()) and time.monotonic() < deadline:
-            time.sleep(0.05)
-        for pid, command in leftovers.items():
-            sys.stdout.write(f"\nleft behind: process {pid}: {command}\n")
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        self._session = session
 
+    @pytest.hookimpl(trylast=True)
     def pytest_unconfigure(self) -> None:
+        """Run after Quorate's plugin has closed its clusters."""
+        if self._session is not None and self._session.exitstatus == pytest.ExitCode.OK:
+            deadline = time.monotonic() + EXIT_TIMEOUT
+            while (leftovers := self._leftovers()) and time.monotonic() < deadline:
+                time.sleep(0.05)
+            for pid, command in leftovers.items():
+                sys.stdout.write(f"\nleft behind: process {pid}: {command}\n")
+                self._session.exitstatus = pytest.ExitCode.TESTS_FAILED
         self._process.communicate()
 
 
