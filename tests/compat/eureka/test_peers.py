@@ -14,7 +14,7 @@ from tests.support.registry_nodes import RegistryNodes
 
 TIMEOUT = 60
 CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
-LEASE = {"renewalIntervalInSecs": 1, "durationInSecs": 3}
+LEASE = {"renewalIntervalInSecs": 1, "durationInSecs": 7}
 
 
 @pytest.fixture(scope="module")
@@ -94,7 +94,7 @@ def test_client_can_move_between_servers(cluster: list[str]) -> None:
     for id, (_, new) in moves.items():
         until(new, id, "UP")
     # This lasts longer than Eureka's expiry time, which is twice the lease.
-    for _second in range(8):
+    for _second in range(16):
         for id, (_, new) in moves.items():
             assert send(new, "PUT", f"apps/WEB/{id}") is not None
         time.sleep(1)

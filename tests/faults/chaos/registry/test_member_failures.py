@@ -57,14 +57,19 @@ class Instances:
 
     def _beat(self, id: str) -> None:
         """Send heartbeats to the nodes in turn, and try the next node after a failure."""
-        turn = int(id[1:])
+        turn, sent, stalled = int(id[1:]), self._heartbeats[id], False
         while not self._end.wait(TTL / 6):
             for _ in self._nodes:
                 turn += 1
-                sent = time.monotonic()
+                node, previous, sent = self._nodes[turn % len(self._nodes)], sent, time.monotonic()
+                # Only if this process has stalled may its lease have expired.
+                stalled |= sent - previous > TTL / 2
                 with contextlib.suppress(OSError):
-                    self._nodes[turn % len(self._nodes)].request("PUT", f"/eureka/apps/WEB/{id}", timeout=TTL / 6)
-                    self._heartbeats[id] = sent
+                    if stalled:
+                        register_lease(node, id, TTL / 6)
+                    else:
+                        node.request("PUT", f"/eureka/apps/WEB/{id}", timeout=TTL / 6)
+                    self._heartbeats[id], stalled = sent, False
                     break
 
     def healthy(self) -> set[str]:
