@@ -356,9 +356,7 @@ class KazooWriter(Worker):
             return
         except (ConnectionLoss, ConnectionClosedError, OperationTimeoutError, SessionExpiredError, KazooTimeoutError):
             self.record.end(operation, "unknown")
-            self._client.stop()
-            self._client.close()
-            self._client = None
+            self._close()
             return
         if name == "set":
             # kazoo does not expose the zxid in the response header, but the Stat has the zxid of the set.
@@ -367,6 +365,9 @@ class KazooWriter(Worker):
             self.record.end(operation, "ok", {"data": response[0].decode(), "stat": _stat(response[1])})
 
     def _connected(self) -> Any:
+        # If the session expires between two calls, kazoo opens another one without an error.
+        if self._client is not None and (self._client.client_id or [0])[0] != self._session:
+            self._close()
         while self._client is None:
             if self.halt.is_set():
                 raise StoppedError
@@ -388,9 +389,13 @@ class KazooWriter(Worker):
     def end(self) -> None:
         self.halt.set()
         self.join()
+        self._close()
+
+    def _close(self) -> None:
         if self._client is not None:
             self._client.stop()
             self._client.close()
+            self._client = None
 
 
 def _stat(stat: Any) -> dict[str, int]:
