@@ -18,7 +18,7 @@ import pytest
 from tests.support.bank import Bank, until
 from tests.support.deadlines import SLACK, Clock, coordinator_clock
 
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
 from quorate.transactions.executors.aio import StepHook, no_hook
 
@@ -33,6 +33,8 @@ BACK = "update accounts set balance = balance - 1 where id = {}"
 def short_grace_periods(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ROLLBACK_TIMEOUT", "DECISION_TIMEOUT"):
         monkeypatch.setattr(f"quorate.transactions.protocol.commit.{name}", 500 * MILLISECOND)
+    # Only the deadline may end the wait for a connection.
+    monkeypatch.setattr("quorate.transactions.databases.CONNECT_TIMEOUT", MINUTE)
 
 
 async def maybe_await(found: Any) -> Any:

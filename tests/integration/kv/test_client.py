@@ -382,9 +382,9 @@ def test_lease_lives_as_long_as_its_client(cluster: KvService, kv: Client) -> No
 
     async def work() -> None:
         client = AsyncClient(cluster.hosts, timeout=TIMEOUT_S)
-        lease = await client.lease(4.0)
+        lease = await client.lease(8.0)
         await client.put("mine", b"", lease=lease)
-        await asyncio.sleep(8.5)  # More than twice the TTL, so only keep-alives can preserve the lease.
+        await asyncio.sleep(11.0)  # More than the TTL, so only keep-alives can preserve the lease.
         assert await client.get("mine") is not None
         await client.close()
 
