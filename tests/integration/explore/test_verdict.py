@@ -80,15 +80,19 @@ def test_a_script_whose_parent_is_a_client_is_a_worker(tmp_path: Path) -> None:
 
 def test_an_interrupted_commands_other_groups_can_clean_up(tmp_path: Path) -> None:
     """A test cluster's supervisor gets no SIGINT. It removes its folder when its owner has ended."""
+    # The keeper's grace period never ends.
+    (tmp_path / "sitecustomize.py").write_text("import time; time.monotonic = lambda: 0.0")
+    environment, folder = {**os.environ, "PYTHONPATH": str(tmp_path)}, tmp_path / "data"
+    folder.mkdir()
     helper = (
         "import os, time; owner = os.getppid(); print('ready', flush=True)\n"
         "while os.getppid() == owner: time.sleep(0.1)\n"
-        f"os.rmdir({str(tmp_path)!r})"
+        f"os.rmdir({str(folder)!r})"
     )
     command = "import subprocess, sys; subprocess.Popen(sys.argv[1:], process_group=0).wait()"
-    with closing(KeptProcess([*PYTHON, command, *PYTHON, helper], os.environ)) as process:
+    with closing(KeptProcess([*PYTHON, command, *PYTHON, helper], environment)) as process:
         process.run(280, lambda: "ready" in process.output())
-    assert not tmp_path.exists()
+    assert not folder.exists()
 
 
 def test_the_users_sitecustomize_still_runs(tmp_path: Path) -> None:
