@@ -125,15 +125,25 @@ def test_an_ephemeral_create_upgrades_the_session(ensemble: Ensemble, home: int,
 
 @pytest.mark.parametrize("home", [0, 1], ids=["follower", "leader"])
 def test_silent_sessions_expire(ensemble: Ensemble, home: int) -> None:
-    member = ensemble.members[home]
+    member, path = ensemble.members[home], f"/silent-{home}"
+
+    def is_refused() -> bool:
+        try:
+            with _resume(member, local) as expired:
+                assert expired.handshake.timeout == 0
+        except ServerClosedError:
+            # While it is still ending the session, Apache's server may close the new connection without a response.
+            assert member.kind == THEIRS
+            return False
+        return True
+
     with _connect(member) as observer, _connect(member, 3000) as upgraded:
-        call(upgraded, Op.CREATE, create_body("/silent", flags=EPHEMERAL))
+        call(upgraded, Op.CREATE, create_body(path, flags=EPHEMERAL))
         before = _synced(observer)
         with _connect(member, 1000) as local, pytest.raises(ServerClosedError):
             local.read()
-        with _resume(member, local) as expired:
-            assert expired.handshake.timeout == 0
-        wait_until(lambda: _error(observer, Op.EXISTS, path_watch_body("/silent")) == Code.NO_NODE, 30, "the expiry")
+        wait_until(is_refused, 30, "the refusal of the expired session")
+        wait_until(lambda: _error(observer, Op.EXISTS, path_watch_body(path)) == Code.NO_NODE, 30, "the expiry")
         assert _synced(observer) == before + 1
 
 
