@@ -294,6 +294,33 @@ def test_agent_with_an_unknown_address_joins_the_first_other(
     assert "warning: a: no service has the address 172.17.0.2, so it joins b" in capsys.readouterr().err
 
 
+def test_unknown_address_links_no_other_datacenter(translate: Translate) -> None:
+    found = translate("services: {a: {image: consul}, b: {image: consul, command: agent -datacenter b -join 10.0.0.2}}")
+    assert (found.services, found.set) == ("consul=1", {})
+
+
+@pytest.mark.parametrize(
+    ("mode", "second", "services"), [("service:z", 2181, "kafka=2"), ("host", 2182, "kafka=1"), ("", 2181, "kafka=1")]
+)
+def test_localhost_links_only_one_port_of_a_shared_network(
+    translate: Translate, mode: str, second: int, services: str
+) -> None:
+    def broker(port: int) -> dict[str, object]:
+        values = {
+            "KAFKA_ZOOKEEPER_CONNECT": f"localhost:{port}",
+            "KAFKA_ADVERTISED_LISTENERS": f"PLAINTEXT://a:1{port}",
+        }
+        return {"image": "confluentinc/cp-kafka", "hostname": "localhost", "network_mode": mode, "environment": values}
+
+    assert translate(yaml.safe_dump({"services": {"a": broker(2181), "b": broker(second)}})).services == services
+
+
+@pytest.mark.parametrize("ports", ["4000:6379-6380", "4000-4002:6379-6380", "4001-4000:6379"])
+def test_port_ranges_must_match(translate: Translate, ports: str) -> None:
+    with pytest.raises(UsageError, match=f"invalid port '{ports}'"):
+        translate(f"services: {{a: {{image: redis, ports: ['{ports}']}}}}")
+
+
 @pytest.mark.parametrize(("variable", "port"), [("", 2181), (", ZOO_PORT: 2182", 2182)])
 def test_zookeeper_3_4_has_a_client_port(translate: Translate, variable: str, port: int) -> None:
     values = f"ZOO_MY_ID: 1, ZOO_SERVERS: 'server.1=a:2888:3888'{variable}"

@@ -75,13 +75,17 @@ def _resolved(server: images.Server, servers: list[images.Server]) -> images.Ser
         for member in [each for each in servers if each.service == "zookeeper" and each.container.hosts & hosts]:
             ensemble = member.container.hosts | {peer.host for peer in member.peers or ()}
             peers = peers | {images.Peer(host, 0, peer.chroot) for host in ensemble for peer in peers}
-    agents = [each.container for each in servers if each.service == server.service == "consul"]
-    # Docker also gives containers addresses and names that the file does not show.
-    if len(agents) > 1 and not any(each.hosts & hosts for each in agents):
-        first = next(each.name for each in agents if each is not server.container)
-        server.container.warnings.append(f"no service has the address {min(hosts)}, so it joins {first}")
-        peers = peers | {images.Peer(first)}
+    elif server.service == "consul":  # Docker also gives containers addresses that the file does not show.
+        agents = [each for each in servers if each.service == "consul"]
+        others = [each.container.name for each in agents if each != server and _datacenter(each) == _datacenter(server)]
+        if others and not any(each.container.hosts & hosts for each in agents):
+            server.container.warnings.append(f"no service has the address {min(hosts)}, so it joins {others[0]}")
+            peers = peers | {images.Peer(others[0])}
     return server._replace(peers=peers)
+
+
+def _datacenter(agent: images.Server) -> str:
+    return agent.settings.get("datacenter", "dc1")
 
 
 def _without_controllers(members: list[images.Server], skipped: dict[str, str]) -> list[images.Server]:

@@ -4,7 +4,6 @@ import os
 import re
 import shlex
 from collections.abc import Mapping
-from itertools import repeat
 from pathlib import Path
 from typing import Any
 
@@ -109,9 +108,12 @@ def _ports(service: Mapping[str, Any]) -> dict[int, int]:
             raise ConfigError(f"invalid port {entry!r}, expected a form such as 6379:6379")
         published, last_published, first, last, protocol = match.groups()
         if int(published or 0) and protocol in (None, "tcp"):
+            outer = range(int(published), int(last_published or published) + 1)
             # A range of the host's ports for a single port gives one to each replica.
-            own = range(int(first), int(last) + 1) if last else repeat(int(first))
-            found |= zip(range(int(published), int(last_published or published) + 1), own, strict=False)
+            own = range(int(first), int(last) + 1) if last else [int(first)] * len(outer)
+            if not outer or len(own) != len(outer):
+                raise ConfigError(f"invalid port {entry!r}, expected ascending ranges of the same length")
+            found |= zip(outer, own, strict=True)
     return found
 
 
