@@ -6,18 +6,19 @@ recognized by the names of its classes, and no driver is imported unless the cal
 
 import itertools
 import re
-from collections.abc import Awaitable, Callable, Generator, Sequence
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.errors import UsageError
-from quorate.outbox.dialects import MYSQL, POSTGRESQL, Dialect, dialect_of
+from quorate.outbox import guards
+from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, Dialect, dialect_of
 
 Value = TypeVar("Value")
 _IDLE, _ACTIVE = 0, 1
 """libpq's PQTRANS_IDLE and PQTRANS_ACTIVE. A pipeline is active, in a transaction or not, until it is synchronized."""
-_IN_TRANSACTION: Final = 1
-"""MySQL's SERVER_STATUS_IN_TRANS."""
 
 
 class NoTransactionError(UsageError):
@@ -53,8 +54,11 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
             _require_transaction(not connection.autocommit or connection.info.transaction_status != _IDLE)
             dialect, execute = POSTGRESQL, partial(_execute, partial(_plain_cursor, connection))
         case "pymysql.Connection":
-            _require_transaction(not connection.get_autocommit() or connection.server_status & _IN_TRANSACTION)
+            _require_transaction(not connection.get_autocommit() or connection.server_status & guards.IN_TRANSACTION)
             dialect, execute = MYSQL, partial(_execute, partial(_plain_cursor, connection))
+        case "sqlite3.Connection":
+            _require_transaction(_sqlite_has_transaction(connection))
+            dialect, execute = SQLITE, partial(_execute_in_sqlite, connection)
         case "django.ConnectionProxy" | "django.BaseDatabaseWrapper":
             _require_transaction(not connection.get_autocommit())
             dialect, execute = dialect_of(connection.vendor), partial(_execute, connection.cursor)
@@ -71,9 +75,14 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
             return run(connection.connection(), operation)
         case "sqlalchemy.Connection":
             dialect, driver = dialect_of(connection.dialect.name), connection.connection.dbapi_connection
-            _require_transaction(
-                not (driver.get_autocommit() if hasattr(driver, "get_autocommit") else driver.autocommit)
-            )
+            if dialect is SQLITE:
+                if not connection.in_transaction():
+                    connection.begin()  # The application's listener may send BEGIN, as SQLAlchemy's manual suggests.
+                _require_transaction(_sqlite_has_transaction(connection.connection.driver_connection))
+            elif hasattr(driver, "get_autocommit"):
+                _require_transaction(not driver.get_autocommit())
+            else:
+                _require_transaction(not driver.autocommit)
             execute = partial(_execute_in_sqlalchemy, connection)
         case kind:
             raise TypeError(f"{kind} is for asyncio; await add_async or Inbox.record_async instead")
@@ -87,8 +96,47 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
         return value
 
 
-async def run_async(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
-    """Run an operation on a connection for asyncio. Raises NoTransactionError, TypeError or the driver's errors."""
+def run_async(
+    connection: Any, operation: Callable[[Dialect], Steps[Value]], *, adds_event: bool = False
+) -> Coroutine[Any, Any, Value]:
+    """Return a coroutine that runs an operation, and that has to finish before the transaction can commit.
+
+    The application must be the caller's caller. Raises NoTransactionError, TypeError or the driver's errors.
+    """
+    connection = _unproxied(connection)
+    if "async" not in (kind := _kind(connection)).lower() and kind != "aiomysql.Connection":
+        raise TypeError(f"{kind} is blocking; call add or Inbox.record instead")
+    if kind == "asyncpg.Connection":
+        _require_transaction(connection.is_in_transaction())
+
+    async def run_operation() -> Value:
+        value = await _run_async(connection, operation)
+        if adds_event:
+            expect_commit(connection)
+        return value
+
+    function, caller = sys._getframe(1), sys._getframe(2)
+    description = f"{function.f_code.co_name}() at {caller.f_code.co_filename}:{caller.f_lineno}"
+    return guards.expect_await(connection, kind, description, run_operation)
+
+
+def expect_commit(connection: Any) -> None:
+    """Make the connection raise UncommittedEventError if it is closed before the end of its current transaction."""
+    connection = _unproxied(connection)
+    guards.expect_commit(connection, _kind(connection))
+
+
+def _unproxied(connection: Any) -> Any:
+    match _kind(connection):
+        case "sqlalchemy.scoped_session" | "sqlalchemy.async_scoped_session":
+            return connection()
+        case "asyncpg.PoolConnectionProxy":
+            connection.is_closed()  # This raises asyncpg's error if the connection is back in its pool.
+            return connection._con
+    return connection
+
+
+async def _run_async(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
     execute: Callable[[Statement], Awaitable[Result]]
     value: Value
     match _kind(connection):
@@ -101,16 +149,11 @@ async def run_async(connection: Any, operation: Callable[[Dialect], Steps[Value]
         case "aiomysql.Connection":
             _require_transaction(not connection.get_autocommit() or connection.get_transaction_status())
             dialect, execute = MYSQL, partial(_execute_async, connection)
-        case "asyncpg.Connection" | "asyncpg.PoolConnectionProxy":
-            _require_transaction(connection.is_in_transaction())
+        case "asyncpg.Connection":
             dialect, execute = POSTGRESQL, partial(_execute_in_asyncpg, connection)
-        case "sqlalchemy.async_scoped_session":
-            return await run_async(connection(), operation)
-        case "sqlalchemy.AsyncSession" | "sqlalchemy.AsyncConnection":
+        case _:
             value = await connection.run_sync(run, operation)
             return value
-        case kind:
-            raise TypeError(f"{kind} is blocking; call add or Inbox.record instead")
     steps = operation(dialect)
     try:
         statement = next(steps)
@@ -136,6 +179,7 @@ _KINDS: Final = {
         "async_scoped_session",
         "scoped_session",
     ),
+    "sqlite3": ("Connection",),
 }
 
 
@@ -155,6 +199,12 @@ def _require_transaction(is_open: object) -> None:
             "the connection is in autocommit mode, so the row would not commit together with your changes; "
             "begin a transaction first"
         )
+
+
+def _sqlite_has_transaction(connection: Any) -> bool:
+    """Return whether a transaction is open, or the driver begins one before an insert."""
+    autocommit = getattr(connection, "autocommit", None) is True or connection.isolation_level is None
+    return connection.in_transaction or not autocommit
 
 
 def _plain_cursor(connection: Any) -> Any:
@@ -193,6 +243,11 @@ async def _execute_async(connection: Any, statement: Statement) -> Result:
     async with _plain_cursor(connection) as cursor:
         await cursor.execute(statement.sql, statement.parameters)
         return _result(await cursor.fetchall()) if statement.returns_rows else Result((), cursor.rowcount)
+
+
+def _execute_in_sqlite(connection: Any, statement: Statement) -> Result:
+    with closing(connection.execute(statement.sql.replace("%s", "?"), statement.parameters)) as cursor:
+        return Result((), cursor.rowcount)  # No statement for SQLite returns rows.
 
 
 def _numbered(sql: str, prefix: str) -> str:

@@ -4,7 +4,7 @@ import base64
 import json
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import date, time
 from decimal import Decimal
 from typing import Any, Final
@@ -39,9 +39,12 @@ def add(
     Events with the same ``aggregate_type`` and ``aggregate_id`` keep their order, provided that the earlier one was
     added in the same transaction or had been committed. So change or lock the aggregate's row before this call.
 
+    If you close the connection without a commit, a rollback or an exception, it raises ``UncommittedEventError``.
+    Those of psycopg2 and sqlite3 cannot do so.
+
     Args:
-        connection: A connection of psycopg 3 or 2, PyMySQL or Django, or a session or connection of SQLAlchemy.
-            A session is flushed first.
+        connection: A connection of psycopg 3 or 2, PyMySQL, sqlite3 or Django, or a session or connection of
+            SQLAlchemy. A session is flushed first.
         aggregate_type: The end of the topic's name, such as ``order`` for ``outbox.event.order``.
         aggregate_id: The record's key, of 1 to 255 characters.
         event_type: The record's header ``type``, of 1 to 255 characters.
@@ -59,10 +62,12 @@ def add(
         ValueError: A name is empty or too long, a text has no UTF-8 encoding, ``aggregate_type`` cannot be part
             of a topic's name, or a header is named ``id``, ``type`` or ``outbox.headers``.
     """
-    return connections.run(connection, _insertion(aggregate_type, aggregate_id, event_type, payload, headers))
+    event_id = connections.run(connection, _insertion(aggregate_type, aggregate_id, event_type, payload, headers))
+    connections.expect_commit(connection)
+    return event_id
 
 
-async def add_async(
+def add_async(
     connection: Any,
     aggregate_type: str,
     aggregate_id: str | int | UUID,
@@ -70,8 +75,10 @@ async def add_async(
     payload: object,
     *,
     headers: Mapping[str, str] | None = None,
-) -> UUID:
+) -> Coroutine[Any, Any, UUID]:
     """Add an event with psycopg 3, asyncpg, aiomysql or SQLAlchemy's asyncio API. Otherwise it is like ``add``.
+
+    If the call is not awaited, the commit raises ``UsageError``, and commits nothing.
 
     Args:
         connection: The connection or session of the transaction.
@@ -81,9 +88,8 @@ async def add_async(
         payload: The record's value.
         headers: Further headers of the record.
     """
-    return await connections.run_async(
-        connection, _insertion(aggregate_type, aggregate_id, event_type, payload, headers)
-    )
+    insertion = _insertion(aggregate_type, aggregate_id, event_type, payload, headers)
+    return connections.run_async(connection, insertion, adds_event=True)
 
 
 def _insertion(

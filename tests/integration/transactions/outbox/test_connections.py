@@ -2,11 +2,15 @@
 
 import asyncio
 import inspect
+import json
+import sqlite3
 import subprocess
 import sys
+import weakref
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
-from datetime import timedelta
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,6 +23,7 @@ import psycopg2.extras
 import pymysql
 import pytest
 import sqlalchemy
+from opentelemetry import trace
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from tests.support.commands import TIMEOUT_S
@@ -38,6 +43,8 @@ SQLALCHEMY = [
     "sqlalchemy asyncpg AsyncConnection",
     "sqlalchemy aiomysql async_scoped_session",
 ]
+ALL = [*DRIVERS, *ASYNCPG, *SQLALCHEMY]
+ASYNC = [kind for kind in ALL if "async" in kind.lower() or "aio" in kind]
 
 
 class Client(NamedTuple):
@@ -45,12 +52,15 @@ class Client(NamedTuple):
     execute: Callable[[str], Any]
     is_async: bool
 
+    async def add(self, payload: object, **named: Any) -> None:
+        add: Any = outbox.add_async if self.is_async else outbox.add
+        assert isinstance(await done(add(self.connection, "order", 1, "created", payload, **named)), UUID)
+
     async def write(self, name: str) -> None:
         """Add an event, and record an id, which also removes the old ones."""
         inbox = outbox.Inbox("billing", retention=timedelta(days=1))
-        add: Any = outbox.add_async if self.is_async else outbox.add
         record: Any = inbox.record_async if self.is_async else inbox.record
-        assert isinstance(await done(add(self.connection, "order", 1, "created", name + PAYLOAD)), UUID)
+        await self.add(name + PAYLOAD)
         assert [await done(record(self.connection, name)) for _ in range(2)] == [True, False]
 
 
@@ -113,7 +123,7 @@ async def client_of(kind: str, database: Database, autocommit: bool) -> AsyncIte
             stack.enter_context(connection.pipeline())
         elif kind == "psycopg async pipeline":
             await stack.enter_async_context(connection.pipeline())
-        yield Client(connection, execute, "async" in kind.lower() or "aio" in kind)
+        yield Client(connection, execute, kind in ASYNC)
 
 
 async def _sqlalchemy(kind: str, database: Database, autocommit: bool, stack: AsyncExitStack) -> Any:
@@ -132,9 +142,14 @@ async def _sqlalchemy(kind: str, database: Database, autocommit: bool, stack: As
     return orm.Session(bind) if api == "Session" else sqlalchemy_asyncio.AsyncSession(bind)
 
 
-@pytest.mark.parametrize("kind", [*DRIVERS, *ASYNCPG, *SQLALCHEMY])
-def test_rows_share_the_outcome_of_the_transaction(kind: str, request: pytest.FixtureRequest) -> None:
-    database: Database = request.getfixturevalue("mysql" if "mysql" in kind else "postgres")
+@pytest.fixture
+def database(kind: str, request: pytest.FixtureRequest) -> Database:
+    found: Database = request.getfixturevalue("mysql" if "mysql" in kind else "postgres")
+    return found
+
+
+@pytest.mark.parametrize("kind", ALL)
+def test_rows_share_the_outcome_of_the_transaction(kind: str, database: Database) -> None:
     database.run("insert into quorate_inbox values ('billing', 'old', '2020-01-01')")
     committed = []
 
@@ -176,6 +191,202 @@ def test_rows_share_the_outcome_of_the_transaction(kind: str, request: pytest.Fi
     assert database.received() == committed
 
 
+@pytest.mark.parametrize("kind", ALL)
+def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
+    payloads = [bytes(range(256)), bytearray(b"\xff"), memoryview(b"\0"), b"", None]
+    headers = {"tenant": PAYLOAD + "\0", "订单": ""}
+
+    async def main() -> None:
+        async with client_of(kind, database, autocommit=False) as client:
+            if kind in ASYNCPG:
+                await client.execute("begin")
+            for payload in payloads:
+                await client.add(payload, headers=headers)
+            await done(client.execute("commit") if kind in ASYNCPG else client.connection.commit())
+
+    asyncio.run(main())
+    assert database.run("select payload from quorate_outbox order by sequence_number") == payloads
+    assert [json.loads(text) for text in database.run("select distinct headers from quorate_outbox")] == [headers]
+
+
+@pytest.mark.parametrize("kind", [kind for kind in [*DRIVERS, *SQLALCHEMY] if kind != "psycopg2"])
+def test_event_behind_the_last_commit_is_reported(kind: str, database: Database) -> None:
+    async def request(end: str) -> None:
+        async with client_of(kind, database, autocommit=False) as client:
+            await done(client.connection.commit())
+            await done(client.execute("select 1"))
+            await client.add(end)
+            if end == "exception":
+                raise KeyError
+            if end != "nothing":
+                await done(getattr(client.connection, end)())
+                await done(client.execute("delete from quorate_inbox"))  # This transaction has no event.
+
+    with pytest.raises(outbox.UncommittedEventError, match="before the commit of your change"):
+        asyncio.run(request("nothing"))
+    with pytest.raises(KeyError):
+        asyncio.run(request("exception"))
+    asyncio.run(request("rollback"))
+    asyncio.run(request("commit"))
+    assert database.payloads() == ["commit"]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("kind", ASYNC)
+def test_forgotten_await_commits_nothing(kind: str, database: Database) -> None:
+    @asynccontextmanager
+    async def transaction(connection: Any) -> AsyncIterator[None]:
+        if kind == "aiomysql":
+            try:
+                yield
+            except UsageError:
+                await connection.rollback()
+                raise
+            await connection.commit()
+        else:
+            async with connection.begin() if kind in SQLALCHEMY else connection.transaction():
+                yield
+
+    async def main() -> None:
+        async with client_of(kind, database, autocommit=False) as client:
+            add = partial(outbox.add_async, client.connection, "order", 1, "created")
+            record = partial(outbox.Inbox("billing").record_async, client.connection, "forgotten")
+            kept = []
+
+            async def request(mistake: Callable[[], object]) -> None:
+                async with transaction(client.connection):
+                    await client.execute("insert into quorate_inbox (consumer, id) values ('the', 'change')")
+                    mistake()
+
+            for mistake in partial(add, "dropped"), lambda: kept.append(add("kept")), record, lambda: bool(record()):
+                with pytest.raises(UsageError, match=r"_async\(\) at .*test_connections.py:\d+ was not awaited"):
+                    await request(mistake)
+            async with transaction(client.connection):
+                with pytest.raises(UsageError, match="before the end of its transaction"):
+                    await kept[0]
+                call = add("awaited in a task")
+                with pytest.raises(UsageError, match="was not awaited"):
+                    bool(call)
+                await asyncio.create_task(call)
+
+    asyncio.run(main())
+    assert (database.payloads(), database.received()) == (["awaited in a task"], [])
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: Database) -> None:
+    """SQLAlchemy closes the session in another task."""
+
+    async def request(expected: type[Exception]) -> None:
+        engine = sqlalchemy_asyncio.create_async_engine(postgres.url, poolclass=sqlalchemy.NullPool)
+        async with sqlalchemy_asyncio.AsyncSession(engine) as session:
+            call = outbox.add_async(session, "order", 1, "created", None)
+            if expected is not UsageError:
+                await call
+            if expected is KeyError:
+                raise KeyError
+
+    for error in UsageError, outbox.UncommittedEventError, KeyError:
+        with pytest.raises(error):
+            asyncio.run(request(error))
+
+
+def test_blocking_connection_is_refused_without_an_await() -> None:
+    with pytest.raises(TypeError, match="is blocking; call add"):
+        _ = outbox.add_async(orm.Session(), "order", 1, "created", None)
+
+
+def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
+    connection = mysql.connect().thing
+    outbox.add(connection, "order", 1, "created", None)
+    reference = weakref.ref(connection)
+    del connection
+    assert reference() is None
+
+
+@pytest.mark.parametrize("api", ["sqlite3", "Session", "AsyncSession", "Connection with BEGIN"])
+def test_sqlite(api: str, tmp_path: Path) -> None:
+    path = tmp_path / "shop.db"
+
+    def connect(autocommit: bool) -> Any:
+        if api == "sqlite3":
+            return sqlite3.connect(path, isolation_level=None if autocommit else "DEFERRED")
+        options: dict[str, Any] = {"poolclass": sqlalchemy.NullPool}
+        if autocommit or "BEGIN" in api:
+            options["isolation_level"] = "AUTOCOMMIT"
+        if api == "AsyncSession":
+            url = f"sqlite+aiosqlite:///{path}"
+            return sqlalchemy_asyncio.AsyncSession(sqlalchemy_asyncio.create_async_engine(url, **options))
+        engine = sqlalchemy.create_engine(f"sqlite:///{path}", **options)
+        if "BEGIN" in api and not autocommit:
+            sqlalchemy.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("begin"))
+        return orm.Session(engine) if api == "Session" else engine.connect()
+
+    async def main() -> None:
+        inside, outside = (Client(one, one.execute, api == "AsyncSession") for one in (connect(False), connect(True)))
+        for end in "rollback", "commit":
+            await inside.write(end)
+            await done(getattr(inside.connection, end)())
+        with pytest.raises(outbox.NoTransactionError):
+            await outside.write("outside")
+        for client in inside, outside:
+            await done(client.connection.close())
+
+    with closing(sqlite3.connect(path, isolation_level=None)) as reader:
+        reader.executescript(";".join(outbox.ddl("sqlite")))
+        for age in "-23 hours", "-25 hours":
+            reader.execute("insert into quorate_inbox values ('billing', ?, julianday('now', ?))", (age, age))
+        asyncio.run(main())
+        assert reader.execute("select payload from quorate_outbox").fetchall() == [(f"commit{PAYLOAD}".encode(),)]
+        assert reader.execute("select id from quorate_inbox order by id").fetchall() == [("-23 hours",), ("commit",)]
+
+
+def stored(columns: str, payload: object = None, headers: Any = None) -> Any:
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(";".join(outbox.ddl("sqlite")))
+        outbox.add(connection, "order", 1, "created", payload, headers=headers)
+        return connection.execute(f"select {columns} from quorate_outbox").fetchone()
+
+
+def test_json_has_strings_for_uuids_dates_and_decimals() -> None:
+    values = {
+        "00000000-0000-0000-0000-000000000001": UUID(int=1),
+        "2026-01-02": date(2026, 1, 2),
+        "2026-01-02T03:04:05.000006+00:00": datetime(2026, 1, 2, 3, 4, 5, 6, UTC),
+        "03:04:00": time(3, 4),
+        "12345678901234567890.10": Decimal("12345678901234567890.10"),
+    }
+    assert json.loads(stored("payload", values)[0]) == {text: text for text in values}
+
+
+def test_trace_context_is_that_of_the_current_span_unless_it_is_passed() -> None:
+    columns = "traceparent, tracestate, headers"
+    assert stored(columns) == (None, None, None)
+    context = trace.SpanContext(1, 2, False, trace.TraceFlags(1), trace.TraceState([("shop", "a")]))
+    with trace.use_span(trace.NonRecordingSpan(context)):
+        assert stored(columns) == (f"00-{1:032}-{2:016}-01", "shop=a", None)
+        assert stored(columns, headers={"traceparent": "own", "a": "b"}) == ("own", None, '{"a": "b"}')
+
+
+@pytest.mark.parametrize(
+    ("headers", "message"),
+    [
+        ([("a", "b")], "headers is of type list"),
+        ({1: "b"}, "a header's name is of type int"),
+        ({"a": b"b"}, "the header 'a' is of type bytes"),
+        ({"a": "\ud800"}, "surrogates not allowed"),
+        ({"id": "b"}, "is set by the outbox"),
+        ({"type": "b"}, "is set by the outbox"),
+        ({"outbox.headers": "b"}, "is set by the outbox"),
+        ({"id\0": "b"}, "has a null character"),
+        ({"tracestate": "a" * 70_000}, "expected up to 32,768"),
+    ],
+)
+def test_invalid_headers_are_refused(headers: object, message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
+        stored("id", headers=headers)
+
+
 def test_session_is_flushed_first(postgres: Database) -> None:
     """The pending changes must lock their rows before the event gets its number."""
 
@@ -191,16 +402,15 @@ def test_session_is_flushed_first(postgres: Database) -> None:
         session.add(Order(id=1))
         outbox.add(session, "order", 1, "created", None)
         assert not session.new
+        session.rollback()
 
 
 def test_other_connections_are_refused(postgres: Database) -> None:
     engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
-    with postgres.connect() as connection, engine.connect() as sqlite:
+    with postgres.connect() as connection:
         for other in engine, connection.cursor(), None:
             with pytest.raises(TypeError, match=f"{type(other).__name__}, expected the connection or session"):
                 outbox.add(other, "order", 1, "created", None)
-        with pytest.raises(UsageError, match="the database is 'sqlite', expected postgresql"):
-            outbox.add(sqlite, "order", 1, "created", None)
 
 
 def test_invalid_events_are_refused_before_any_statement(mysql: Database) -> None:
@@ -211,7 +421,7 @@ def test_invalid_events_are_refused_before_any_statement(mysql: Database) -> Non
         (("order", "k" * 256, "created", None), ValueError, "aggregate_id has 256 characters, expected 1 to 255"),
         (("order", None, "created", None), TypeError, "aggregate_id is of type NoneType"),
         (("order", 1, "", None), ValueError, "event_type has 0 characters"),
-        (("order", 1, "created", b"bytes"), TypeError, "not JSON serializable"),
+        (("order", 1, "created", [b"bytes"]), TypeError, "the payload has a value of type bytes"),
         (("order", 1, "created", float("nan")), ValueError, "not JSON compliant"),
     ]
     with mysql.connect() as connection:

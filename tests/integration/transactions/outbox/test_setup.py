@@ -1,9 +1,12 @@
 """The ways to create the tables, and the errors for wrong URLs and settings."""
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+import sqlalchemy
+import trustme
 from alembic import command
 from alembic.config import Config
 from tests.support.commands import Commands
@@ -11,6 +14,7 @@ from tests.support.outboxes import Database
 
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, DatabaseError, Relay
+from quorate.outbox.database import DatabaseAddress, parse_database
 
 SECRET = "s3cr3t"
 
@@ -77,15 +81,80 @@ def test_alembic_creates_the_tables_and_then_leaves_them_alone(
 )
 def test_error_for_a_url_has_no_password(url: str, status: int) -> None:
     error = Commands().error("outbox", "status", "--database", url.format(SECRET), status=status)
-    assert error.startswith("the database's URL " if status == 2 else "the outbox's database: ")
+    assert error.startswith("the database's " if status == 2 else "the outbox's database: ")
     assert SECRET not in error
+
+
+def query(address: DatabaseAddress, sql: str) -> Any:
+    with closing(parse_database(address).connect()) as connection, connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()
+
+
+def django(database: Database, **options: object) -> dict[str, Any]:
+    url = sqlalchemy.make_url(database.url)
+    engine = f"django.db.backends.{database.dialect.replace('mariadb', 'mysql')}"
+    login = {"HOST": url.host, "PORT": str(url.port), "USER": url.username, "PASSWORD": ""}
+    return {"ENGINE": engine, "NAME": url.database, "CONN_MAX_AGE": 0, "OPTIONS": options, **login}
+
+
+def test_postgresql_options_are_carried_out(postgres: Database) -> None:
+    options = "-c search_path=shop -c role=pg_monitor"
+    hosts = f"host=127.0.0.1:1&host=127.0.0.1:{postgres.server.port}"
+    url = sqlalchemy.make_url(
+        f"postgresql+asyncpg://postgres@/postgres?{hosts}&ssl=prefer&prepared_statement_cache_size=0"
+    ).update_query_dict({"options": options})
+    settings = django(postgres, options="-c search_path=shop", assume_role="pg_monitor", pool=True, port=1)
+    for address in url, str(url), settings, f"{postgres.server.conninfo} options='{options}'":
+        assert query(address, "select current_setting('search_path'), current_user") == ("shop", "pg_monitor")
+    assert query(postgres.url.replace("+psycopg", "") + "?application_name=a+b", "show application_name") == ("a+b",)
+    for address in f"{postgres.url}?ssl=require", f"{postgres.url}?ssl=true", django(postgres, sslmode="require"):
+        with pytest.raises(DatabaseError, match="SSL was required"):
+            Backlog(address).status()
+
+
+def test_mysql_options_are_carried_out(mysql: Database, tmp_path: Path) -> None:
+    settings = django(mysql, init_command="set @own = 1", charset="latin1", isolation_level="serializable")
+    for host in "127.0.0.1", mysql.run("select @@socket")[0]:
+        assert query(settings | {"HOST": host}, "select @own, @@character_set_client") == (1, b"utf8mb4")
+    trustme.CA().cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
+    with pytest.raises(DatabaseError, match="SSL"):
+        Backlog(django(mysql, ssl={"ca": ca}, ssl_mode="VERIFY_CA")).status()
+
+
+@pytest.mark.parametrize(
+    ("address", "message"),
+    [
+        ("sqlite+aiosqlite:///shop.db", "is for SQLite, .* for unit tests"),
+        (sqlalchemy.make_url("sqlite://"), "is for SQLite"),
+        ({"ENGINE": "django.db.backends.sqlite3", "NAME": Path("shop.db")}, "is for SQLite"),
+        ({"ENGINE": "django.db.backends.oracle", "PASSWORD": SECRET}, "is for 'oracle'"),
+        ({"default": {"PASSWORD": SECRET}}, "is of type dict, expected a URL"),
+        (None, "is of type NoneType"),
+        ("postgresql://host/shop?search_path=shop", "has the option search_path"),
+        ("postgresql://host/shop?sslmode=require&ssl=disable", "expected only one"),
+        ("mysql+aiomysql://host/shop?ssl=true", "has the option ssl,"),
+        ({"ENGINE": "django.db.backends.mysql", "PORT": "a"}, "invalid port"),
+        ({"ENGINE": "django.db.backends.mysql", "OPTIONS": {"ssl_mode": "REQUIRED"}}, "expected VERIFY_CA"),
+        ({"ENGINE": "django.db.backends.mysql", "OPTIONS": {"read_default_file": "a"}}, "option read_default_file"),
+    ],
+)
+def test_relay_refuses_an_address_that_it_cannot_carry_out(address: Any, message: str) -> None:
+    with pytest.raises(UsageError, match=message) as raised:
+        Relay(address, "127.0.0.1:1")
+    assert SECRET not in str(raised.value)
 
 
 def test_mysql_password_with_any_characters(mysql: Database) -> None:
     mysql.run("create user relay identified by 'p@/密码'")
     try:
-        with pytest.raises(DatabaseError, match="No database selected"):  # The login has succeeded.
-            Backlog(mysql.url.replace("tester", "relay:p%40%2F密码").removesuffix("test")).status()
+        url = mysql.url.replace("tester", "relay:p%40%2F密码").removesuffix("test")
+        for address in (
+            url,
+            sqlalchemy.make_url(url),
+            django(mysql) | {"USER": "relay", "PASSWORD": "p@/密码", "NAME": ""},
+        ):
+            assert query(address, "select current_user()") == (b"relay@%",)
     finally:
         mysql.run("drop user relay")
 
@@ -112,8 +181,6 @@ def test_unsafe_or_invalid_producer_settings(settings: dict[str, Any], message: 
     ("line", "message"),
     [
         ("status", "no database: give its URL"),
-        ("retry --database port=1", "retry needs either the ids of events or --all"),
-        ("discard --database port=1 --all 1", "discard needs either"),
         ("relay --database port=1", "no Kafka: give its address"),
         ("relay --database port=1 --http 80", "--http '80' is not an address"),
         ("relay --database port=1 --producer-config /nowhere", "/nowhere"),
