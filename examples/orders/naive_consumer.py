@@ -1,4 +1,4 @@
-"""consumer.py without the inbox. It has a bug: an order that Kafka delivers again is counted again."""
+"""A hand-written loop without an inbox. It has a bug: an order that Kafka delivers again is counted again."""
 
 import json
 import logging

@@ -12,7 +12,8 @@ from typing import Any
 from alembic.util import DispatchPriority, PriorityDispatchResult
 
 TABLES = (
-    "quorate_decisions", "quorate_inbox", "quorate_outbox", "quorate_outbox_lease", "quorate_registers", "quorate_txn",
+    "quorate_dead_letters", "quorate_decisions", "quorate_inbox", "quorate_outbox", "quorate_outbox_lease",
+    "quorate_registers", "quorate_txn",
 )  # fmt: skip
 
 

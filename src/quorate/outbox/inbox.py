@@ -1,6 +1,7 @@
 """Lets a consumer apply each event once, by recording its id in the transaction of its effects."""
 
 import time
+from collections.abc import Coroutine
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -9,8 +10,9 @@ from uuid import UUID
 
 from quorate.outbox import connections
 from quorate.outbox.connections import Statement, Steps
-from quorate.outbox.dialects import POSTGRESQL, Dialect, checked_name
+from quorate.outbox.dialects import POSTGRESQL, SQLITE, Dialect, checked_name
 
+RETENTION: Final = timedelta(days=14)
 _RETENTION_MAX: Final = timedelta(days=36_500)
 """A much longer time would leave the databases' range of dates."""
 _PURGE_ROWS: Final = 200
@@ -30,7 +32,7 @@ class Inbox:
         ValueError: The name is empty or too long, or the retention is not positive.
     """
 
-    def __init__(self, consumer: str, *, retention: timedelta = timedelta(days=14)) -> None:
+    def __init__(self, consumer: str, *, retention: timedelta = RETENTION) -> None:
         if retention <= timedelta(0):
             raise ValueError(f"retention is {retention}, expected a positive time")
         self._consumer = checked_name("consumer", consumer)
@@ -54,11 +56,11 @@ class Inbox:
             TypeError: The connection or the message is of another kind.
             ValueError: The message is an error of confluent-kafka, or an id of the wrong length.
         """
-        return connections.run(connection, partial(self._record, _id_of(message)))
+        return connections.run(connection, partial(self._record, id_of(message)))
 
-    async def record_async(self, connection: Any, message: Any) -> bool:
+    def record_async(self, connection: Any, message: Any) -> Coroutine[Any, Any, bool]:
         """Record a message's id on a connection or session for asyncio. See ``Inbox.record``."""
-        return await connections.run_async(connection, partial(self._record, _id_of(message)))
+        return connections.run_async(connection, partial(self._record, id_of(message)))
 
     def _record(self, message_id: str, dialect: Dialect) -> Steps[bool]:
         sql = dialect.insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
@@ -75,6 +77,8 @@ class Inbox:
             rows = f"array(select id {oldest} for update skip locked)"
             sql = f"delete from quorate_inbox where consumer = %s and id = any({rows}) returning 1"
             _, count = yield Statement(sql, (self._consumer, self._consumer), True)
+        elif dialect is SQLITE:
+            _, count = yield Statement(f"delete {old}", (self._consumer,))
         else:
             # The cast avoids bytes, which some versions of aiomysql cannot send back.
             ids, count = yield Statement(f"select cast(id as char) {oldest}", (self._consumer,), True)
@@ -87,7 +91,8 @@ class Inbox:
             self._next_purge = time.monotonic() + self._retention / _PURGES_PER_RETENTION
 
 
-def _id_of(message: Any) -> str:
+def id_of(message: Any) -> str:
+    """Return the id under which the inbox records a message."""
     if isinstance(message, str | UUID):
         return checked_name("the id", str(message))
     fields = ("headers", "topic", "partition", "offset", "timestamp")

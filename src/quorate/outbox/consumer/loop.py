@@ -1,0 +1,274 @@
+"""The consumer's loop, blocking and for asyncio.
+
+The loop never sleeps for a retry. It pauses that partition and goes on polling, so it stays in its group, and serves
+the other partitions.
+"""
+
+import asyncio
+import logging
+import re
+import signal
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, ClassVar, Final
+
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.errors import UsageError
+from quorate.outbox.consumer.event import Event, from_message
+from quorate.outbox.consumer.processor import HandlerError, Processor, describe
+from quorate.outbox.consumer.subscription import Partition, Subscription, checked_settings, partition_of
+from quorate.outbox.dialects import checked_name
+from quorate.outbox.inbox import RETENTION, Inbox
+
+log = logging.getLogger(__name__)
+
+_POLL_TIMEOUT: Final = 100 * MILLISECOND
+_PAUSE_MAX: Final = 30 * SECOND
+_REPLAY_INTERVAL: Final = 5 * SECOND
+_STUCK_AFTER: Final = 60 * SECOND
+_TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
+
+_Call = Callable[..., Awaitable[Any]]
+"""Calls a blocking method of the subscription with arguments."""
+
+
+@dataclass
+class _Delivery:
+    """The first unfinished message of a partition."""
+
+    message: Any
+    pause: int
+    failures: int = 0
+    retry_at: int = 0
+    error: str = ""
+
+
+class _Loop:
+    _is_async: ClassVar[bool]
+
+    def __init__(
+        self,
+        database: Any,
+        kafka: str | Mapping[str, Any],
+        *,
+        group: str,
+        topics: Sequence[str],
+        handler: Callable[[Any, Event], object],
+        attempts: int | None = 10,
+        retry_pause: float = 0.5,
+        retention: timedelta = RETENTION,
+    ) -> None:
+        if isinstance(topics, str) or not topics or not all(map(_TOPIC.fullmatch, topics)):
+            raise ValueError(f"topics is {topics!r}, expected a list of topic names")
+        if attempts is not None and attempts < 1:
+            raise ValueError(f"attempts is {attempts}, expected at least 1, or None")
+        if not MILLISECOND <= retry_pause * SECOND <= _PAUSE_MAX:
+            raise ValueError(f"retry_pause is {retry_pause}, expected 0.001 to {_PAUSE_MAX // SECOND} seconds")
+        self._group, self._topics = checked_name("group", group), list(topics)
+        self._attempts, self._first_pause = attempts, round(retry_pause * SECOND)
+        self._settings = checked_settings(kafka, group)
+        self._processor = Processor(database, group, Inbox(group, retention=retention), handler, self._is_async)
+        # A delivery outlives a rebalance, or a handler that exceeds max.poll.interval.ms would be retried for ever.
+        self._deliveries: dict[Partition, _Delivery] = {}
+        self._polled_at: int | None = None
+        self._replay_at = self._dead_letters = 0
+        self._error = self._replay_error = ""
+        self._is_stopping = False
+
+    @property
+    def error(self) -> str:
+        """The reason why events wait, or an empty string. Any thread may read it, for a health check."""
+        if (polled_at := self._polled_at) is None:
+            return "the consumer is not running"
+        if (elapsed := time.monotonic_ns() - polled_at) > _STUCK_AFTER:
+            return f"the handler or the database has not responded for {elapsed // SECOND} s"
+        return self._error
+
+    @property
+    def dead_letters(self) -> int:
+        """The number of the group's dead letters. A running consumer counts them every five seconds."""
+        return self._dead_letters
+
+    def stop(self) -> None:
+        """Make ``run`` return after the current event. It does not wait, and any thread or handler may call it."""
+        self._is_stopping = True
+
+    async def _consume(self, call: _Call) -> None:
+        if self._polled_at is not None:
+            raise UsageError("the consumer is already running, expected one consumer for each thread or task")
+        subscription = Subscription(self._settings, self._topics)
+        try:
+            while not self._is_stopping:
+                self._polled_at = time.monotonic_ns()
+                await self._turn(subscription, call)
+        finally:
+            self._polled_at = None
+            try:
+                await call(subscription.close)
+            finally:
+                await self._processor.close()
+
+    async def _turn(self, subscription: Subscription, call: _Call) -> None:
+        """Handle at most one replay, one new message and one retry, so that no kind starves the others."""
+        if time.monotonic_ns() >= self._replay_at:
+            await self._replay()
+        due_at = min([self._replay_at, *(one.retry_at for one in self._waiting(subscription))])
+        timeout = max(0, min(due_at - time.monotonic_ns(), _POLL_TIMEOUT))
+        if (message := await call(subscription.poll, timeout / SECOND)) is not None:
+            await self._attempt(self._delivery_of(message), subscription, call)
+        if (waiting := self._waiting(subscription)) and waiting[0].retry_at <= time.monotonic_ns():
+            await self._attempt(waiting[0], subscription, call)
+        if waiting := self._waiting(subscription):
+            self._error = waiting[0].error
+        else:
+            self._error = self._replay_error if subscription.is_connected else "the group's coordinator is unreachable"
+
+    def _waiting(self, subscription: Subscription) -> list[_Delivery]:
+        return sorted((self._deliveries[partition] for partition in subscription.paused), key=lambda one: one.retry_at)
+
+    def _delivery_of(self, message: Any) -> _Delivery:
+        delivery, earlier = _Delivery(message, self._first_pause), self._deliveries.get(partition_of(message))
+        if earlier and earlier.message.offset() == message.offset():
+            delivery.pause, delivery.failures = earlier.pause, earlier.failures
+        return delivery
+
+    async def _attempt(self, delivery: _Delivery, subscription: Subscription, call: _Call) -> None:
+        if self._is_stopping:
+            return
+        event = from_message(delivery.message)
+        try:
+            await self._processor.process(event, is_last_attempt=delivery.failures + 1 == self._attempts)
+        except (TypeError, UsageError):
+            raise
+        except Exception as error:
+            delivery.failures += isinstance(error, HandlerError)
+            culprit = "handler" if isinstance(error, HandlerError) else "database"
+            is_first, delivery.error = not delivery.error, f"the {culprit} has failed on {event}: {describe(error)}"
+            log.warning(
+                "%s: retry in %g s: %s", self._group, delivery.pause / SECOND, delivery.error, exc_info=is_first
+            )
+            delivery.retry_at = time.monotonic_ns() + delivery.pause
+            delivery.pause = min(2 * delivery.pause, _PAUSE_MAX)
+            self._deliveries[partition_of(delivery.message)] = delivery
+            await call(subscription.pause, delivery.message)
+        else:
+            await call(subscription.finish, delivery.message)
+
+    async def _replay(self) -> None:
+        """Give one marked dead letter one attempt. In an idle consumer, this also checks the database."""
+        self._replay_error = ""
+        try:
+            if event := await self._processor.next_replay(self._topics):
+                await self._processor.process(event, is_last_attempt=True, is_replay=True)
+                return
+            self._dead_letters = await self._processor.count_dead_letters()
+        except (TypeError, UsageError):
+            raise
+        except Exception as error:
+            self._replay_error = f"the database has failed: {describe(error)}"
+            log.warning("%s: %s", self._group, self._replay_error)
+        self._replay_at = time.monotonic_ns() + _REPLAY_INTERVAL
+
+
+class Consumer(_Loop):
+    """Calls a handler for each event, in a transaction with the inbox, and moves the offset after the commit.
+
+    Args:
+        database: A URL, a function that opens a connection of psycopg 3 or PyMySQL, SQLAlchemy's ``Engine`` or
+            ``sessionmaker``, or Django's ``connection``.
+        kafka: The bootstrap servers, or librdkafka's settings.
+        group: The consumer group, which is also the name in the inbox and in the dead letters.
+        topics: The names of the topics. They need not exist yet.
+        handler: A function of the transaction's connection or session, and an ``Event``. It raises to get a retry.
+        attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
+            Failures of the database do not count.
+        retry_pause: The seconds before the first retry. The pause doubles, up to 30 seconds.
+        retention: How long the inbox keeps an id.
+
+    Raises:
+        TypeError: The database or the handler is of another kind.
+        UsageError: The URL is invalid, or a setting could lose events.
+        ValueError: Another argument is out of range.
+    """
+
+    _is_async = False
+
+    def run(self) -> None:
+        """Consume until ``stop``. In the main thread, SIGTERM calls ``stop``, unless it has a handler already.
+
+        Raises:
+            TypeError: The connection or the handler's result is of another kind.
+            UsageError: A setting is invalid, or the connection cannot begin a transaction of its own.
+            confluent_kafka.KafkaException: Kafka has fenced this member, or has sent an unreadable batch.
+        """
+
+        async def call(method: Callable[..., Any], *arguments: object) -> Any:
+            return method(*arguments)
+
+        with _on_sigterm(self.stop), suppress(StopIteration):
+            self._consume(call).send(None)
+            raise AssertionError("the blocking consumer has suspended")
+
+
+class AsyncConsumer(_Loop):
+    """A ``Consumer`` for asyncio. It handles one event at a time, and calls Kafka in a thread of its own.
+
+    Args:
+        database: A URL, a function that opens a connection of psycopg 3, asyncpg or aiomysql, or SQLAlchemy's
+            ``AsyncEngine`` or ``async_sessionmaker``.
+        kafka: The bootstrap servers, or librdkafka's settings.
+        group: The consumer group.
+        topics: The names of the topics.
+        handler: A coroutine function of the transaction's connection or session, and an ``Event``.
+        attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
+        retry_pause: The seconds before the first retry.
+        retention: How long the inbox keeps an id.
+    """
+
+    _is_async = True
+
+    async def run(self) -> None:
+        """Consume until ``stop``, or until a cancellation, which rolls the current event back. See ``Consumer.run``.
+
+        If SIGTERM has no handler, it still ends the process, but only after this consumer has stopped.
+        """
+        thread, task = ThreadPoolExecutor(1, "quorate-consumer"), asyncio.current_task()
+
+        async def call(method: Callable[..., Any], *arguments: object) -> Any:
+            # The shield lets the subscription close, even after a second cancellation.
+            result = await asyncio.shield(asyncio.wrap_future(thread.submit(method, *arguments)))
+            if task and task.cancelling():  # The handler or a driver has replaced the CancelledError.
+                raise asyncio.CancelledError
+            return result
+
+        try:
+            with _on_sigterm(self.stop) as signals:
+                await self._consume(call)
+        finally:
+            thread.shutdown(wait=False)
+        if signals:
+            signal.raise_signal(signal.SIGTERM)  # The application's other tasks would otherwise run on.
+
+
+@contextmanager
+def _on_sigterm(stop: Callable[[], None]) -> Iterator[list[int]]:
+    """Call ``stop`` at the first SIGTERM, unless the application handles that signal. Yield the received signals."""
+    received: list[int] = []
+
+    def handle(number: int, _: object) -> None:
+        signal.signal(number, signal.SIG_DFL)
+        received.append(number)
+        stop()
+
+    if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, handle)
+    try:
+        yield received
+    finally:
+        if signal.getsignal(signal.SIGTERM) is handle:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
