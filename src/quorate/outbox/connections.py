@@ -8,7 +8,7 @@ import itertools
 import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -123,7 +123,11 @@ def run_async(
 def expect_commit(connection: Any) -> None:
     """Make the connection raise UncommittedEventError if it is closed before the end of its current transaction."""
     connection = _unproxied(connection)
-    guards.expect_commit(connection, _kind(connection))
+    if not (kind := _kind(connection)).startswith("django."):
+        guards.expect_commit(connection, kind)
+    elif not connection.in_atomic_block:
+        with suppress(TypeError):  # Django also has other drivers, such as mysqlclient.
+            expect_commit(connection.connection)
 
 
 def _unproxied(connection: Any) -> Any:

@@ -63,6 +63,11 @@ def main() -> None:
                 write(database, "later")
                 raise KeyError
             write(database, "later")
+    transaction.set_autocommit(False)
+    write(connection, "uncommitted")
+    with suppress(outbox.UncommittedEventError):
+        connection.close()
+        sys.exit("the uncommitted event was not reported")
 
 
 if __name__ == "__main__":

@@ -105,7 +105,12 @@ def test_postgresql_options_are_carried_out(postgres: Database) -> None:
         f"postgresql+asyncpg://postgres@/postgres?{hosts}&ssl=prefer&prepared_statement_cache_size=0"
     ).update_query_dict({"options": options})
     settings = django(postgres, options="-c search_path=shop", assume_role="pg_monitor", pool=True, port=1)
-    for address in url, str(url), settings, f"{postgres.server.conninfo} options='{options}'":
+    for address in (
+        url,
+        str(url),
+        settings,
+        f"host=127.0.0.1 port={postgres.server.port} user=postgres options='{options}'",
+    ):
         assert query(address, "select current_setting('search_path'), current_user") == ("shop", "pg_monitor")
     assert query(postgres.url.replace("+psycopg", "") + "?application_name=a+b", "show application_name") == ("a+b",)
     for address in f"{postgres.url}?ssl=require", f"{postgres.url}?ssl=true", django(postgres, sslmode="require"):
