@@ -71,6 +71,7 @@ nav:
       - Keeping data consistent:
           - guides/choosing.md
           - guides/outbox.md
+          - guides/consumer.md
           - guides/optimistic.md
           - guides/locks.md
           - guides/sentinel-writes.md
@@ -127,6 +128,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/formats.md
+      - internals/safeguards.md
       - Decisions: internals/decisions/index.md
       - Verification:
           - Overview: internals/verification.md

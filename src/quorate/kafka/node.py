@@ -27,7 +27,7 @@ from quorate.kafka.apis.list_offsets import ListOffsetsApis
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.apis.produce import ProduceApi
 from quorate.kafka.config.dynamic import DynamicBrokerConfig
-from quorate.kafka.config.server import DEDUPLICATION
+from quorate.kafka.config.server import SAFEGUARDS
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.cluster_clock import UNKNOWN
@@ -210,7 +210,7 @@ class Broker:
             self.directories,
             topics.of,
             config.get("replica.lag.time.max.ms") * MILLISECOND,
-            config.values.get(DEDUPLICATION) == "sequences",
+            config.get(SAFEGUARDS),
         )
         self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
         creator = AutoTopicCreationManager(config, metadata.controllers)

@@ -35,7 +35,8 @@ class SupervisorProcess:
         """The warnings that it has printed, once ``connect`` has returned."""
         self._services = list(services)
         self._owner = os.getpid()
-        options = ["--faults", *options, f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
+        directory = [f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
+        options = ["--faults", "--no-safeguards", *options, *directory]
         request = Request(options, self._services, os.environ.copy(), self.data_dir if self._temporary else "")
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
         self._process = fork_client.start(request, self._errors.fileno()) or subprocess.Popen(

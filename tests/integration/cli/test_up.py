@@ -459,13 +459,13 @@ def test_invalid_fault_requests_do_not_stop_the_cluster(up: Callable[..., Up], t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("of_a_test", [False, True])
-def test_only_the_brokers_of_a_test_ignore_the_records_of_a_retry(tmp_path: Path, of_a_test: bool) -> None:
+def test_only_the_brokers_of_a_test_lack_the_safeguards(tmp_path: Path, of_a_test: bool) -> None:
     """``make up`` enables faults, and must still keep each record that it has acknowledged."""
     options = ("--services", "kafka", "--nodes", "1", "--faults", "--no-console", *own_ports())
-    running = Up("--data-dir", str(tmp_path / "data"), *options, *["--with-parent"] * of_a_test)
+    running = Up("--data-dir", str(tmp_path / "data"), *options, *["--no-safeguards"] * of_a_test)
     try:
         running.services()
         (file,) = tmp_path.glob("data/kafka*/**/server.properties")
-        assert ("quorate.produce.deduplication" in file.read_text()) == of_a_test
+        assert ("quorate.safeguards=false" in file.read_text()) == of_a_test
     finally:
         running.end(signal.SIGINT)

@@ -70,6 +70,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="enable network and request faults, clock changes and data resets with `quorate fault`, and the "
         "console's fault buttons; slightly slower",
     )
+    parser.add_argument(
+        "--no-safeguards",
+        dest="safeguards",
+        action="store_false",
+        help="turn off safeguards that the originals lack, as test clusters do; this can lose writes",
+    )
     console = parser.add_mutually_exclusive_group()
     console.add_argument(
         "--console-port",
@@ -127,7 +133,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     fixed = up_options.ports(arguments, sizes)
     settings = up_options.settings(arguments, service_names)
     options = ClusterOptions(settings, *up_options.hosts(arguments))
-    options = options._replace(temporary=arguments.temporary, faults=arguments.faults, of_a_test=of_a_test)
+    options = options._replace(temporary=arguments.temporary, faults=arguments.faults, safeguards=arguments.safeguards)
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     if arguments.security:

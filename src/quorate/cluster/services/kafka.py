@@ -65,9 +65,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "group.initial.rebalance.delay.ms": 0,
         "quorate.metrics.address": f"{HOST}:{ports['metrics']}",
     }
-    if options.faults and options.of_a_test:
-        # A test must lose the records that Apache Kafka would lose.
-        settings["quorate.produce.deduplication"] = "sequences"
+    if not options.safeguards:
+        settings["quorate.safeguards"] = "false"
     if options.temporary:
         settings |= dict.fromkeys(_INTERNAL_PARTITIONS, 3)
     settings |= {**_security_settings(layout, listener), **options.settings.get("kafka", {})}

@@ -67,6 +67,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         f"sentinel down-after-milliseconds {name}": 1000,
         f"sentinel failover-timeout {name}": 10000,
     }
+    if not options.safeguards:
+        directives["sentinel safeguards"] = "no"
     if options.bind != HOST:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
     text = directives_file({**directives, **{_directive(key, name): value for key, value in settings.items()}})

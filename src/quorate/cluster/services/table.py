@@ -59,8 +59,8 @@ class ClusterOptions(NamedTuple):
     """True if the data directory is deleted at exit."""
     faults: bool = False
     """True if faults may be injected."""
-    of_a_test: bool = False
-    """True if the cluster ends with the process that started it, as a test's does."""
+    safeguards: bool = True
+    """False if the members must protect their clients no more than the originals do, as in a test."""
 
     @property
     def local_host(self) -> str:

@@ -49,6 +49,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "admin.serverAddress": HOST,
         "admin.serverPort": ports["admin"],
     }
+    if not layout.options.safeguards:
+        settings["quorate.safeguards"] = "false"
     if len(layout.members) > 1:
         for number, peer in enumerate(layout.members, 1):
             settings[f"server.{number}"] = f"{HOST}:{peer['quorum']}:{peer['election']}:participant"

@@ -149,7 +149,8 @@ class ProduceApi:
         batch = operation.validating
         if batch is None:
             log = replica.log
-            batch = ClientBatch(records, log.settings, log.folder, replicas.env.wall_ms(), self._trust_headers)
+            now_ms = replicas.env.wall_ms()
+            batch = ClientBatch(records, log.settings, log.folder, now_ms, self._trust_headers, replicas.safeguards)
         if batch.step() and not self._validate(operation, batch, until):
             return False
         if body.acks == -1 and not transactional and len(request.frame) <= SMALL:

@@ -20,13 +20,13 @@ from quorate.kafka.config import (
     zookeeper_mode,
 )
 from quorate.kafka.config.listeners import Listeners
-from quorate.kafka.config.server import DEDUPLICATION, QUORATE_NUMERIC_SETTINGS, ServerConfig
+from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, SAFEGUARDS, ServerConfig
 from quorate.kafka.config.static_settings import StaticSettings
 from quorate.kafka.config.supported import IGNORED_PREFIXES, SUPPORTED_SETTINGS, no_effect
 
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
-_QUORATE_SETTINGS = (METRICS, VALIDATION, DEDUPLICATION, *QUORATE_NUMERIC_SETTINGS)
+_QUORATE_SETTINGS = (METRICS, VALIDATION, SAFEGUARDS, *QUORATE_NUMERIC_SETTINGS)
 """The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _LISTENER_PREFIX = "listener.name."
 
@@ -88,8 +88,8 @@ def build(
         ignored.add(settings.found[listeners.CONTROLLER_NAMES], reason)
     values = {name: None if _is_secret(name) else value for name, value in settings.values.items()}
     values.update({name: _quorate_number(settings, name) for name in QUORATE_NUMERIC_SETTINGS if name in settings})
-    if DEDUPLICATION in settings:
-        values[DEDUPLICATION] = _records_or(settings, DEDUPLICATION, "sequences")
+    if SAFEGUARDS in settings:
+        values[SAFEGUARDS] = _choice(settings, SAFEGUARDS, "true", "false") == "true"
     texts = {name: each.value for name, each in settings.found.items() if name.startswith(security.PREFIXES)}
     try:
         config = ServerConfig(
@@ -107,7 +107,7 @@ def build(
             file=file,
             security=security.SecurityConfig(texts, file),
             metrics=_metrics(settings),
-            trust_batch_headers=_records_or(settings, VALIDATION, "headers") == "headers",
+            trust_batch_headers=_choice(settings, VALIDATION, "records", "headers") == "headers",
         )
         if serves:
             security_checks.check(config, settings.found.values(), environ, ignored)
@@ -225,11 +225,11 @@ def _quorate_number(settings: StaticSettings, name: str) -> int:
     return int(text)
 
 
-def _records_or(settings: StaticSettings, name: str, other: str) -> str:
-    """Return the value of a setting that is ``records`` by default, or ``other``."""
-    text = settings.text(name) or "records"
-    if text not in ("records", other):
-        raise settings.error(name, f"invalid value {settings.shown(name, text)}, expected records or {other}")
+def _choice(settings: StaticSettings, name: str, default: str, other: str) -> str:
+    """Return the value of a setting that is either ``default`` or ``other``."""
+    text = settings.text(name) or default
+    if text not in (default, other):
+        raise settings.error(name, f"invalid value {settings.shown(name, text)}, expected {default} or {other}")
     return text
 
 

@@ -10,7 +10,8 @@ from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.security.login import Login
 
 PLAINTEXT = "PLAINTEXT"
-DEDUPLICATION = "quorate.produce.deduplication"
+SAFEGUARDS = "quorate.safeguards"
+"""With ``false``, a broker protects its clients no more than Kafka does (docs/internals/safeguards.md)."""
 
 QUORATE_NUMERIC_SETTINGS = {
     "quorate.log.recovery.max.bytes": (2 << 30, 0),
@@ -131,6 +132,8 @@ class ServerConfig:
         """
         if name in self.values:
             return self.values[name]
+        if name == SAFEGUARDS:
+            return True
         if definitions.LISTENER_LIMIT.fullmatch(name):
             return None
         return (

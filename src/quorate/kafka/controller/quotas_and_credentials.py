@@ -5,11 +5,12 @@ import hmac
 import math
 from logging import getLogger
 
+from quorate.common.java_hashes import hash_map_order
 from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.metadata.image import QuotaEntity
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.protocol.java_hashes import entity_hash, hash_map_order
+from quorate.kafka.protocol.java_hashes import entity_hash
 
 log = getLogger(__name__)
 

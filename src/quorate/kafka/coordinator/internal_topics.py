@@ -2,8 +2,8 @@
 
 from functools import lru_cache
 
+from quorate.common.java_hashes import java_hash
 from quorate.kafka.protocol import Message
-from quorate.kafka.protocol.java_hashes import java_hash
 
 OFFSETS_TOPIC = "__consumer_offsets"
 STATE_TOPIC = "__transaction_state"

@@ -189,13 +189,18 @@ class PartitionLog(LogFiles):
             state = self.producers.states.get(producer)
             if state is None or state.next_sequence != sequence or state.epoch != producer_epoch:
                 last_sequence = (sequence + delta) & 0x7FFFFFFF
-                outdated = state is not None and state.may_be_outdated(
-                    max(self.evidence.gaps_end, self.evidence.cleaned_offset),
-                    now_ms - self.volume.schedule.producer_expiration,
-                )
-                known = self.producers.check(
-                    producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated
-                )
+                if self.volume.schedule.safeguards:
+                    outdated = state is not None and state.may_be_outdated(
+                        max(self.evidence.gaps_end, self.evidence.cleaned_offset),
+                        now_ms - self.volume.schedule.producer_expiration,
+                    )
+                    known = self.producers.check(
+                        producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated
+                    )
+                else:
+                    known = self.producers.check_as_kafka(
+                        producer, producer_epoch, sequence, last_sequence, transactional
+                    )
                 if known is not None:
                     return LogAppendInfo(known[2], known[3], known[4], self.start_offset, True)
             if state is not None and state.txn_first_offset >= 0 and not transactional:

@@ -237,6 +237,24 @@ class ProducerStateManager:
             raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
         return None
 
+    def check_as_kafka(
+        self, producer_id: int, epoch: int, first: int, last: int, transactional: bool
+    ) -> BatchMetadata | None:
+        """Check a batch like ``check``, but without the safeguards that Kafka 4.4 lacks.
+
+        An unknown producer may begin at any sequence number. Only in a transaction must it not overtake a batch that
+        this leader has rejected, as with Kafka's ``VerificationStateEntry``.
+        """
+        state = self.states.get(producer_id)
+        if state is None:
+            known = self.rejected.get(producer_id)
+            if transactional and known is not None and known[0] == epoch and first > known[1]:
+                raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+            return None
+        if first and epoch == state.epoch and state.last_offset < 0:
+            raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+        return self.check(producer_id, epoch, first, last, 0)
+
     def _check_first_batch(self, producer_id: int, epoch: int, first: int, forgotten: bool) -> None:
         """Check the first batch of a producer in this log. Raises KafkaError if the producer has to retry.
 
@@ -399,16 +417,16 @@ class ProducerStateManager:
                 idle.append(producer_id)
         self._forget(idle)
 
-    def _expire_restored(self, expired_ms: int) -> Iterator[None]:
-        """Remove the producers that expired before a restart, except for the ``PRODUCERS_RETAINED`` most recent."""
-        if len(self._packed) <= PRODUCERS_RETAINED:
+    def _expire_restored(self, expired_ms: int, retained: int) -> Iterator[None]:
+        """Remove the producers that expired before a restart, except for the ``retained`` most recent."""
+        if len(self._packed) <= retained:
             return
         recent: list[tuple[int, int]] = []
         for number, producer_id in enumerate([*self._packed]):
             if not number % STEP_PRODUCERS:
                 yield
             heappush(recent, (_last_offset(self._packed[producer_id]), producer_id))
-            if len(recent) > PRODUCERS_RETAINED:
+            if len(recent) > retained:
                 _, older = heappop(recent)
                 state = _unpack(self._packed[older])
                 if state.timestamp <= expired_ms and state.txn_first_offset < 0:
@@ -421,14 +439,15 @@ class ProducerStateManager:
 
     # ---- snapshots
 
-    def _restore(self, entries: bytes, snapshot_offset: int) -> None:
+    def _restore(self, entries: bytes, snapshot_offset: int, older_batches: bool) -> None:
         for producer_id, epoch, sequence, offset, delta, time, coordinator, transaction in _ENTRY.iter_unpack(entries):
             if producer_id < 0:
                 self.forgotten = True
                 continue
             batches, _, expected, *_ = _STATE.unpack(self._packed.get(producer_id, _UNKNOWN))
             if offset >= 0:
-                batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, time) + batches
+                older = batches if older_batches else b""
+                batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, time) + older
                 expected = (sequence + 1) & 0x7FFFFFFF
             self._packed[producer_id] = _STATE.pack(batches, epoch, expected, transaction, time, coordinator, -1, 0)
             if transaction >= 0:
@@ -475,9 +494,12 @@ def _pack_entries(producer_ids: list[int], states: list[bytes]) -> bytes:
 
 
 def unpack_producers(
-    content: bytes, offset: int, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND
+    content: bytes, offset: int, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND, safeguards: bool = True
 ) -> Generator[None, None, ProducerStateManager | None]:
-    """Decode the ``.snapshot`` file for ``offset`` in steps, without its expired producers. It is None if damaged."""
+    """Decode the ``.snapshot`` file for ``offset`` in steps, without its expired producers. It is None if damaged.
+
+    Without ``safeguards``, it has only what Kafka would read: no expired producer, and the last batch of the others.
+    """
     if len(content) < _HEAD.size:
         return None
     version, crc, count = _HEAD.unpack_from(content)
@@ -488,7 +510,7 @@ def unpack_producers(
     for at in range(_HEAD.size, len(content), step):
         if at > _HEAD.size:
             yield
-        found._restore(content[at : at + step], offset)
+        found._restore(content[at : at + step], offset, safeguards)
     found._open = dict(sorted(found._open.items()))
-    yield from found._expire_restored(now_ms - expiration_ms)
+    yield from found._expire_restored(now_ms - expiration_ms, PRODUCERS_RETAINED if safeguards else 0)
     return found

@@ -316,8 +316,9 @@ def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, A
     if not volume.disk.exists(path):
         return None
     content = yield volume.read(path, 0, volume.disk.size(path))
-    expiration_ms = volume.schedule.producer_expiration
-    found = yield from volume.in_turns(unpack_producers(content, offset, volume.env.wall_ms(), expiration_ms))
+    schedule = volume.schedule
+    steps = unpack_producers(content, offset, volume.env.wall_ms(), schedule.producer_expiration, schedule.safeguards)
+    found = yield from volume.in_turns(steps)
     if found is None:
         log.warning("%s is damaged: the producers' states are read from the log instead", path)
     return found

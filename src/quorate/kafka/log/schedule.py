@@ -30,6 +30,8 @@ class Schedule(NamedTuple):
     """The scrubber's read rate in bytes per second. 0 disables the scrubber."""
     recovery_bytes: int = 2 << 30
     """The directory's share of the limit on the work after a crash, in the unit of ``recovery_cost``."""
+    safeguards: bool = True
+    """False if the state of producers is retained and checked exactly as in Kafka."""
 
 
 def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:
@@ -49,6 +51,7 @@ def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:
         scrub_interval=get("quorate.log.scrub.interval.ms"),
         scrub_rate=get("quorate.log.scrub.bytes.per.second"),
         recovery_bytes=get("quorate.log.recovery.max.bytes") // directories,
+        safeguards=get("quorate.safeguards"),
     )
 
 

@@ -66,13 +66,23 @@ class ClientBatch:
         now_ms: The time to which the records' timestamps must be close.
         trust_header: Read the records only if the topic's settings require it, if the batch is recompressed, or if the
             header has no plausible maximum timestamp (``quorate.produce.validation=headers``).
+        renumber: Correct the wrong offset deltas that Kafka would store (``quorate.safeguards``).
     """
 
-    __slots__ = ("_attributes", "_error", "_max_timestamp", "_settings", "_steps", "_view", "decompressed")
+    __slots__ = ("_attributes", "_error", "_max_timestamp", "_renumber", "_settings", "_steps", "_view", "decompressed")
 
-    def __init__(self, data: Data, settings: LogConfig, where: str, now_ms: int, trust_header: bool = False) -> None:
+    def __init__(
+        self,
+        data: Data,
+        settings: LogConfig,
+        where: str,
+        now_ms: int,
+        trust_header: bool = False,
+        renumber: bool = True,
+    ) -> None:
         self._view = data if len(data) <= _SLICED_MAX else memoryview(data)
         self._settings = settings
+        self._renumber = renumber
         self._attributes = 0
         self._max_timestamp: int | None = None
         """The corrected maximum timestamp for the header, or None if the header is correct."""
@@ -193,7 +203,7 @@ class ClientBatch:
             newest, misnumbered = yield from self._check_each_record(
                 data, where, count, base_timestamp, earliest, latest, largest, room
             )
-        if misnumbered or target != codec:
+        if target != codec or (misnumbered and (codec or self._renumber)):
             if misnumbered:
                 if codec and target == codec:
                     text = "the offset deltas of the records are not 0, 1, 2 and so on"

@@ -76,7 +76,7 @@ class ReplicaHost(Protocol):
     traffic: BrokerTopicStats
     deadlines: Purgatory
     stopped: bool
-    trust_sequences: bool
+    safeguards: bool
     stored: Callable[["PartitionReplica"], None]
     recovered: Callable[[], None]
 
@@ -207,7 +207,7 @@ class PartitionReplica:
             callback(appended)
             return
         if appended.duplicate:
-            if not self._manager.trust_sequences:
+            if self._manager.safeguards:
                 sent = data.result(self._manager.env.wall_ms()) if isinstance(data, ClientBatch) else data
                 callback = partial(PartitionReplica._confirm_duplicate, self, sent, callback)
             if appended.last_offset < (partition.high_watermark if acks == -1 else self.log.durable_offset):

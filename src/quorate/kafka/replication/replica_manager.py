@@ -52,12 +52,12 @@ class ReplicaManager:
         directories: Sequence[LogDirectory],
         settings: Callable[[str], TopicSettings],
         lag_time: int,
-        trust_sequences: bool = False,
+        safeguards: bool = True,
     ) -> None:
         self.env = env
         self.broker = broker
-        self.trust_sequences = trust_sequences
-        """Whether a batch with known sequence numbers counts as a retry whatever its records are, as in Kafka."""
+        self.safeguards = safeguards
+        """``quorate.safeguards``. Without them, known sequence numbers mark a retry whatever its records are."""
         self.image: MetadataImage = metadata.image
         self.log_dirs = LogDirManager(self, directories, metadata.controllers)
         self.deadlines = Purgatory(env)

@@ -152,8 +152,14 @@ class SentinelConfig:
     """The file that holds the state instead of sentinel.conf."""
     metrics_port: int = 0
     """The port that serves ``/metrics`` to Prometheus, or 0 for none."""
+    safeguards: bool = True
+    """False if failovers lose the writes that they lose with Redis Sentinel (docs/internals/safeguards.md)."""
 
     masters: dict[str, MasterConfig] = field(default_factory=dict)
     """The masters by name, in the order of the file."""
     warnings: list[str] = field(default_factory=list)
     """The warnings about the file. They do not prevent the sentinel from starting."""
+
+    def guards(self, master: MasterConfig) -> bool:
+        """Return whether the safeguards apply to a master. Strict mode and ``protect-data`` depend on them."""
+        return self.safeguards or master.strict or master.protect_data

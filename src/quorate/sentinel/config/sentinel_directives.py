@@ -179,6 +179,7 @@ _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "sentinel-pass": ("sentinel_pass", str),
     "state-config-file": ("state_config_file", str),
     "metrics-port": ("metrics_port", port),
+    "safeguards": ("safeguards", parse_bool),
 }
 _PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "down-after-milliseconds": ("down_after_ms", _positive),
@@ -204,7 +205,7 @@ _SCRIPTS = {
 
 # ---- Writing
 
-NEVER_WRITTEN = frozenset(("state-config-file", "metrics-port"))
+NEVER_WRITTEN = frozenset(("state-config-file", "metrics-port", "safeguards"))
 """The directives that only the operator changes. The sentinel never writes them."""
 
 

@@ -80,6 +80,10 @@ class Failover:
         self._heartbeat.request_info_in(replica, delay)
         return delay
 
+    def candidates(self) -> list[RedisReplica]:
+        """Return the replicas that qualify for a promotion, best first."""
+        return candidates(self._master, self._parameters, self._env.now(), self._config.guards(self._master.config))
+
     def would_undo(self, found: list[RedisReplica]) -> bool:
         """Return whether SENTINEL FAILOVER with the candidates ``found`` would only undo the last failover."""
         return self._switchover.would_undo(found)
@@ -128,7 +132,7 @@ class Failover:
         retries after twice the failover-timeout. It may return just before the other servers, and would wipe them.
         """
         master, now = self._master, self._env.now()
-        found = candidates(master, self._parameters, now)
+        found = self.candidates()
         second_attempt_at = master.s_down_at + 2 * master.config.failover_timeout_ms * MILLISECOND
         if master.flags & FORCE_FAILOVER or now >= second_attempt_at:
             return found
@@ -145,7 +149,7 @@ class Failover:
         if self._should_restore_master(best):
             self._restore_master()
             self.abort("-failover-abort-no-good-slave")
-        elif master.flags & FORCE_FAILOVER and not self._switchover.possible():
+        elif self._switchover.applies() and not self._switchover.possible():
             self._switchover.give_up("it is down")
         elif best is None:
             if master.config.protect_data and not master.attempts:
@@ -198,7 +202,7 @@ class Failover:
             return replica.info_at < started_at, failed and replica is first
 
         def select() -> None:
-            found = candidates(master, self._parameters, self._env.now())
+            found = self.candidates()
             found.sort(key=suspect)
             if master.handover:
                 # The master works, so it is not given up for a server that is detached, does not reply, or has not
@@ -247,7 +251,7 @@ class Failover:
             if not self._expired(replica):
                 self._state.step_at(self._env.now() + POLL_MIN, self.promote)
             return
-        if not has_synced(replica):
+        if not has_synced(replica) and (master.handover or self._config.guards(master.config)):
             if master.handover or replica not in self.eligible():
                 self.abort("-failover-abort-no-good-slave")
                 return

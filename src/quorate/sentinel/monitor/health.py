@@ -81,6 +81,6 @@ def _default_blocker(master: Master, services: Services) -> Blocker | None:
         return blocker
     if not master.replicas:
         return Blocker(NO_REPLICA, "no replica is known")
-    if not candidates(master, services.parameters, now):
+    if not candidates(master, services.parameters, now, services.config.guards(master.config)):
         return Blocker(NO_REPLICA, "each replica is down, lacks current data or has the priority 0")
     return overdue_blocker(master, now)

@@ -7,6 +7,7 @@ another master for the failover-timeout. This leaves time for a hello with a new
 returns after a failover accepts writes during that time, and then loses them. Quorate demotes it on first contact if
 all of these conditions hold:
 
+* The safeguards are on.
 * This process saw the switch away from that address.
 * The server has not been a replica since.
 * The new master is healthy.
@@ -169,11 +170,12 @@ class InfoHandler:
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
-        replaced = replica.is_former_master and (_just_replaced(replica, now) or self._confirmed(master, replica))
+        urgent = replica.is_former_master and self._config.guards(master.config)
+        replaced = urgent and (_just_replaced(replica, now) or self._confirmed(master, replica))
         if waited or replaced:
             self._convert(replica)
             self._heartbeat.request_info_in(replica, SECOND if replica.report.failing_over else 100 * MILLISECOND)
-        elif replica.is_former_master:
+        elif urgent:
             self._heartbeat.request_info_in(replica, 100 * MILLISECOND)
 
     def _convert(self, replica: RedisReplica) -> None:

@@ -28,7 +28,6 @@ from quorate.sentinel.monitor.instances import (
     SwitchoverMode,
 )
 from quorate.sentinel.monitor.objective_down import OdownDetector
-from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict.mode import StrictMode
@@ -100,7 +99,7 @@ class MasterStateMachine:
     def force_failover(self, coordinated: bool) -> None:
         """Start a failover for SENTINEL FAILOVER. Raises CommandError."""
         master = self._master
-        found = candidates(master, self._services.parameters, self._services.env.now())
+        found = self._failover.candidates()
         if master.failover_state != NO_FAILOVER or self._failover.would_undo(found):
             raise CommandError("INPROG Failover already in progress")
         if not found:

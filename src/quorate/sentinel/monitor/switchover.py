@@ -90,11 +90,16 @@ class Switchover:
     def _coordinated(self) -> bool:
         return self._master.switchover_mode is SwitchoverMode.COORDINATED
 
+    def applies(self) -> bool:
+        """Return whether SENTINEL FAILOVER asked for a handover. Without safeguards, only ``COORDINATED`` does."""
+        master = self._master
+        return bool(master.flags & FORCE_FAILOVER) and (self._coordinated or self._config.guards(master.config))
+
     def possible(self) -> bool:
         """Return whether the failover was requested by SENTINEL FAILOVER and the old master can take part."""
         master = self._master
         forced = master.switchover_mode is SwitchoverMode.FORCED
-        return bool(master.flags & FORCE_FAILOVER) and not forced and not master.flags & S_DOWN
+        return self.applies() and not forced and not master.flags & S_DOWN
 
     def attached(self, replica: RedisReplica) -> bool:
         """Return whether the server is configured as a replica of the master. Any other server has other data."""

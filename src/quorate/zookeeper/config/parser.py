@@ -840,6 +840,7 @@ _SUPPORTED: dict[str, _Setter] = {
     "digest.enabled": _field("digest_enabled", _Parser.boolean),
     "extendedTypesEnabled": _field("extended_types_enabled", _Parser.boolean),
     "enforceQuota": _field("enforce_quota", _Parser.boolean),
+    "quorate.safeguards": _field("safeguards", _Parser.boolean),
     "skipACL": _field("skip_acl", lambda parser, value: parser.yes(value, otherwise=False)),
     "DigestAuthenticationProvider.superDigest": _Parser.set_super_digest,
     "znode.container.checkIntervalMs": _property("container_check_interval", 1),

@@ -5,7 +5,8 @@ body of the reply, or None for NO_NODE, which is too frequent for an exception. 
 as in Apache, a malformed body gives MARSHALLING_ERROR. Bytes after a record are ignored.
 
 Lists of names and paths are sorted, so equal trees give equal replies on every member and in every run. Apache returns
-them in hash order, on which clients cannot rely.
+them in hash order, on which clients cannot rely. Without safeguards, children have that order too, so that a test
+fails if its client does not sort them.
 """
 
 import struct
@@ -14,6 +15,7 @@ from struct import Struct
 from typing import Final, Protocol
 
 from quorate.common.fast_bytes import read_i32_be
+from quorate.common.java_hashes import hash_map_order, java_hash
 from quorate.common.jute import INT, Reader, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.config.request_settings import RequestSettings
@@ -36,6 +38,8 @@ PERSISTENT_MODE: Final = 0
 RECURSIVE_MODE: Final = 1
 _CACHED_CHILDREN_MIN: Final = 8
 """Shorter lists of children are encoded for each request, which costs little, so that they take no memory."""
+_CHILDREN_CAPACITY: Final = 8
+"""The initial capacity of the set in Apache's ``DataNode``."""
 _END_OF_RESULTS = _RESULT.pack(-1, True, -1)
 
 
@@ -167,13 +171,16 @@ def _pack_strings(strings: list[str]) -> bytes:
     return b"".join(parts)
 
 
-def _children(tree: DataTree, node: DataNode) -> bytes:
+def _children(tree: DataTree, node: DataNode, client: ReadClient) -> bytes:
     children = node.children
     if not children:
         return b"\0\0\0\0"
     listing = tree.listings.get(node)
     if listing is None:
-        listing = _pack_strings(sorted(children))
+        names = sorted(children)
+        if not client.settings.safeguards:
+            names = hash_map_order(names, java_hash, capacity=_CHILDREN_CAPACITY)
+        listing = _pack_strings(names)
         if len(children) >= _CACHED_CHILDREN_MIN:
             tree.listings[node] = listing
     return listing
@@ -189,12 +196,12 @@ def _listed(tree: DataTree, body: bytes, client: ReadClient) -> DataNode | None:
 
 def _get_children(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
     node = _listed(tree, body, client)
-    return None if node is None else _children(tree, node)
+    return None if node is None else _children(tree, node, client)
 
 
 def _get_children2(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
     node = _listed(tree, body, client)
-    return None if node is None else _children(tree, node) + node.stat()
+    return None if node is None else _children(tree, node, client) + node.stat()
 
 
 def _get_all_children_number(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
@@ -360,7 +367,7 @@ def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
             continue
         parts.append(_RESULT.pack(op, False, 0))
         if op == Op.GET_CHILDREN:
-            children = _children(tree, node)
+            children = _children(tree, node, client)
             size += len(children) - INT.size
             parts.append(children)
         else:

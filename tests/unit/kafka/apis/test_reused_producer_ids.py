@@ -21,7 +21,7 @@ def send(nodes: Nodes, sequence: int, value: str, timestamp: int = 1000, codec: 
     return row["error_code"], row["base_offset"]
 
 
-def filled(restarted: bool, configs: dict[str, str] | None = None, **settings: str) -> Nodes:
+def filled(restarted: bool, configs: dict[str, str] | None = None, **settings: bool) -> Nodes:
     nodes = start_cluster(1, **settings)
     rows = [{"name": name, "value": value} for name, value in {"retention.ms": "-1", **(configs or {})}.items()]
     create(Client(nodes, 1), "t", configs=rows)
@@ -40,9 +40,9 @@ def test_other_records_with_used_sequence_numbers_are_rejected(restarted: bool) 
     assert read_records(nodes) == OLD
 
 
-@pytest.mark.setting("quorate.produce.deduplication")
+@pytest.mark.setting("quorate.safeguards")
 def test_sequence_numbers_alone_can_identify_a_retry_as_in_kafka() -> None:
-    nodes = filled(False, quorate_produce_deduplication="sequences")
+    nodes = filled(False, quorate_safeguards=False)
     assert [send(nodes, sequence, "new") for sequence in (1, 2, 6)] == [REJECTED, (0, 2), (0, 6)]
     assert read_records(nodes) == OLD
 

@@ -36,6 +36,26 @@ def test_second_batch_is_rejected_while_the_first_is_missing() -> None:
     assert states.check(7, 0, 0, 4, 0) is None
 
 
+def test_without_safeguards_only_a_transaction_waits_for_its_rejected_batch() -> None:
+    states = ProducerStateManager()
+    assert states.check_as_kafka(7, 0, 5, 9, True) is None
+    states.reject(7, 0, 0)
+    for epoch, first, transactional in ((0, 5, False), (0, 0, True), (1, 5, True)):
+        assert states.check_as_kafka(7, epoch, first, first, transactional) is None
+    with pytest.raises(KafkaError) as caught:
+        states.check_as_kafka(7, 0, 5, 9, True)
+    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+def test_without_safeguards_a_known_producer_cannot_skip_sequence_numbers() -> None:
+    states = ProducerStateManager()
+    states.add(7, 0, 0, 0, 0, 1000, False)
+    assert states.check(7, 0, 5, 9, 0, outdated=True) is None
+    with pytest.raises(KafkaError) as caught:
+        states.check_as_kafka(7, 0, 5, 9, False)
+    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 def accepts(states: ProducerStateManager, first: int, epoch: int = 0, log_start: int = 0) -> bool:
     try:
         states.check(7, epoch, first, first, log_start)

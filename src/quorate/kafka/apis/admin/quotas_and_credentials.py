@@ -2,10 +2,11 @@
 
 from typing import Final
 
+from quorate.common.java_hashes import hash_map_order, java_hash
 from quorate.kafka.metadata.image import MetadataImage, QuotaEntity
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.protocol.java_hashes import entity_hash, hash_map_order, java_hash
+from quorate.kafka.protocol.java_hashes import entity_hash
 
 _EXACT, _DEFAULT, _ANY = 0, 1, 2
 """The match types of DescribeClientQuotas."""

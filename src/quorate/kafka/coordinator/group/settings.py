@@ -13,6 +13,7 @@ class GroupSettings:
     def __init__(self, get: Callable[[str], Any]) -> None:
         """Read the settings with ``get`` (``DynamicBrokerConfig.get``), which takes Kafka's name of a setting."""
         self._get = get
+        self.safeguards: bool = get("quorate.safeguards")
         self.min_session_timeout: int = get("group.min.session.timeout.ms")
         self.max_session_timeout: int = get("group.max.session.timeout.ms")
         self.initial_rebalance_delay: int = get("group.initial.rebalance.delay.ms")

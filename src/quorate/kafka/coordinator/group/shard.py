@@ -148,7 +148,7 @@ class GroupShard:
         if not isinstance(group, ConsumerGroup):
             if value is None:
                 return
-            group = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now(), self._settings.assignors)
+            group = self.groups[name] = self._new_consumer_group(name)
         if kind == consumer_records.EPOCH and value is None:
             del self.groups[name]
         else:
@@ -205,7 +205,7 @@ class GroupShard:
         if group is not None and group.state == DEAD:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         changes = None if group is None or group.state == EMPTY else self._upgrade(group)
-        new = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now(), self._settings.assignors)
+        new = self.groups[name] = self._new_consumer_group(name)
         if group is None:
             return new
         self._replace(group)
@@ -328,6 +328,10 @@ class GroupShard:
             self.process_events(group)
         else:
             self.when_not_busy(group, partial(self._expire_members, group))
+
+    def _new_consumer_group(self, name: str) -> ConsumerGroup:
+        settings = self._settings
+        return ConsumerGroup(name, self._env.random, self._env.now(), settings.assignors, settings.safeguards)
 
     def _expire_members(self, group: ConsumerGroup, code: ErrorCode) -> None:
         if not code:
@@ -476,7 +480,7 @@ class GroupShard:
                 if offset.expiry_time >= 0:
                     finished = wall >= offset.expiry_time
                 else:
-                    finished = wall - max(since, offset.commit_time) >= self._settings.retention
+                    finished = wall - self._retained_from(group, since, offset) >= self._settings.retention
                 if finished and not used and not self.offsets.unstable(key):
                     expired.append(key)
                 else:
@@ -485,6 +489,12 @@ class GroupShard:
             self.delete_offsets(expired, _ignore)
         else:
             self._delete_with_offsets(group, _ignore)
+
+    def _retained_from(self, group: Group, emptied_ms: int, offset: CommittedOffset) -> int:
+        """Return the start of an offset's retention. Kafka considers only one of the two times, by the group's type."""
+        if self._settings.safeguards:
+            return max(emptied_ms, offset.commit_time)
+        return emptied_ms if emptied_ms and not isinstance(group, ConsumerGroup) else offset.commit_time
 
     def topics_deleted(self, deleted: Callable[[str], bool]) -> None:
         """Delete the offsets of the topic names that ``deleted`` selects, before any later commit for these names."""

@@ -79,7 +79,7 @@ class TransactionCoordinator:
         )
         finder.add(TRANSACTION, topic)
         self.shards: CoordinatorShards[TransactionShard] = CoordinatorShards(topic, image, replicas, self._begin)
-        self._context = OperationContext(env, self.shards, ids, replicas.deadlines)
+        self._context = OperationContext(env, self.shards, ids, replicas.deadlines, replicas.safeguards)
 
     def handlers(self) -> dict[Api, Handler]:
         return {

@@ -32,6 +32,8 @@ class OperationContext(NamedTuple):
     shards: CoordinatorShards[TransactionShard]
     ids: ProducerIdManager
     deadlines: Purgatory
+    holds_requests: bool = True
+    """False if requests get the error at once, as in Kafka (``quorate.safeguards``)."""
 
 
 class TransactionOperation:
@@ -70,7 +72,7 @@ class TransactionOperation:
         try:
             shard = context.shards.for_key(self._id)
             transaction = shard.transactions.get(self._id)
-            if transaction is not None and self._must_wait(transaction):
+            if context.holds_requests and transaction is not None and self._must_wait(transaction):
                 transaction.held.append(self)
                 if not self._held:
                     self._held = True

@@ -28,8 +28,8 @@ from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Following,
 from quorate.sentinel.monitor.replicas.data_guard import has_synced
 
 
-def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
-    """Return the replicas that may be promoted, best first."""
+def candidates(master: Master, parameters: DebugParameters, now: int, safeguards: bool = True) -> list[RedisReplica]:
+    """Return the replicas that may be promoted, best first. Without ``safeguards``, their data is not considered."""
     down = master.flags & S_DOWN
     failed_at = min(master.s_down_at, master.role_reported_at) if master.role_reported == SLAVE else master.s_down_at
     separated_ms = 10 * master.down_after_ms + ((now - failed_at) // MILLISECOND if down else 0)
@@ -45,12 +45,20 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
         and now - replica.info_at <= info_age
     ]
     recent = [replica for replica in usable if replica.report.link_down_ms <= separated_ms]
+    if not safeguards:
+        return sorted(recent, key=_redis_preference)
     found = list(filter(has_synced, recent))
     if recent and not found and down and not master.config.protect_data and not master.config.strict:
         loading = any(replica.report.loading for replica in usable)
         found = [] if loading else list(filter(has_synced, usable)) or recent
     best = min((replica for replica in found if replica.role_reported == SLAVE), key=_preference, default=None)
     return sorted(found, key=lambda replica: _preference(replica, best))
+
+
+def _redis_preference(server: RedisReplica) -> tuple[int, int, bool, str]:
+    """Return Redis Sentinel's sort key (``compareSlavesForPromotion``)."""
+    report = server.replica_report
+    return report.priority, -report.offset, not server.runid, server.runid.lower()
 
 
 def _preference(server: RedisReplica, best: RedisReplica | None = None) -> tuple[bool, int, int, bool, str]:

@@ -27,6 +27,7 @@ DEFAULTS = {
     "offsets.topic.num.partitions": 50,
     "offsets.topic.replication.factor": 3,
     "offsets.topic.segment.bytes": 104_857_600,
+    "quorate.safeguards": True,
 }
 
 

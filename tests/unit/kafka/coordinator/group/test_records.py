@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
+from quorate.common.java_hashes import java_hash
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, OffsetStore
 from quorate.kafka.coordinator.group.subscription import all_subscribed_topics, subscribed_topics
 from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import pack
-from quorate.kafka.protocol.java_hashes import java_hash
 
 
 def test_offset_records_match_the_schema() -> None:

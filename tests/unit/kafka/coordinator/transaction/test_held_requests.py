@@ -17,13 +17,14 @@ from quorate.kafka.replication.partition import Partition
 from quorate.kafka.timings import VERIFICATION_BACKOFF
 
 
-def start(bumps_epoch: bool = False) -> tuple[Nodes, Producer, Client, int]:
+def start(bumps_epoch: bool = False, safeguards: bool = True) -> tuple[Nodes, Producer, Client, int]:
     """Return a producer with an open transaction, a client of its partition's leader, and that partition's follower."""
     nodes = start_cluster(
         3,
         transaction_state_log_num_partitions=1,
         transaction_state_log_replication_factor=1,
         transaction_state_log_min_isr=1,
+        quorate_safeguards=safeguards,
     )
     producer = Producer(nodes, bumps_epoch=bumps_epoch)
     assert producer.begin() == 0
@@ -75,6 +76,14 @@ def test_next_transaction_begins_without_a_backoff_and_replaces_the_complete_rec
     nodes.advance(1)
     assert read(client, "t") == ["first"]
     assert stored_states(nodes) == ["Empty", "Ongoing", "PrepareCommit", "Ongoing", "PrepareAbort", "CompleteAbort"]
+
+
+def test_request_is_not_held_without_safeguards() -> None:
+    nodes, producer, _, _ = start(safeguards=False)
+    assert producer.end(True) == 0
+    assert add_once(producer) == ErrorCode.CONCURRENT_TRANSACTIONS
+    nodes.advance(1)
+    assert add_once(producer) == 0
 
 
 def test_new_producer_aborts_the_open_transaction_and_needs_one_retry() -> None:

@@ -94,8 +94,11 @@ class ConsumerGroup:
     pending: Mapping[str, int] = {}
     """Always empty, because a consumer group keeps no pending members."""
 
-    def __init__(self, id: str, random: Random, now: int, assignors: Sequence[str] = tuple(ASSIGNORS)) -> None:
+    def __init__(
+        self, id: str, random: Random, now: int, assignors: Sequence[str] = tuple(ASSIGNORS), safeguards: bool = True
+    ) -> None:
         self.id = id
+        self._safeguards = safeguards
         self._assignors = assignors
         """The names of the enabled assignors. The first is the default."""
         self.since = now
@@ -190,6 +193,7 @@ class ConsumerGroup:
             target,
             heartbeat.owned,
             lambda topic_partition: self._owners.get(topic_partition, member.id) not in own_ids,
+            self._safeguards,
         )
         if not member.same(self.members.get(member.id), SUBSCRIPTION + ASSIGNMENT):
             changes.members[member.id] = member

@@ -97,6 +97,7 @@ def reconcile(
     target: PartitionSet,
     owned: PartitionSet | None,
     taken: Callable[[TopicIdPartition], bool],
+    safeguards: bool,
 ) -> ConsumerGroupMember:
     """Return the member after its next step towards the target assignment.
 
@@ -106,6 +107,7 @@ def reconcile(
         target: The member's target assignment. It can shrink within an epoch, when the member unsubscribes.
         owned: The partitions that the member reports to own, or None if it reports nothing.
         taken: Tells whether another member owns a partition.
+        safeguards: False if a member that must revoke again keeps its epoch, as in Kafka.
     """
     if member.state == STABLE and member.epoch == epoch and member.assigned <= target:
         return member
@@ -113,8 +115,10 @@ def reconcile(
     if member.state == UNREVOKED:
         if owned is None or owned & member.revoking:
             return member
-        # A new epoch fences its commits for these partitions, even if it must now revoke others.
-        member, current = member.revoked(), min(current + 1, epoch)
+        member = member.revoked()
+        if safeguards:
+            # A new epoch fences its commits for these partitions, even if it must now revoke others.
+            current = min(current + 1, epoch)
     kept = member.assigned & target
     revoking = member.assigned - kept
     if revoking and (owned is None or owned & revoking):
