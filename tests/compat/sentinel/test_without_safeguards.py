@@ -20,7 +20,7 @@ def execute(address: Address, *command: str | int) -> Any:
     """Return the reply, or the exception."""
     with client(*address) as connection:
         try:
-            return connection.execute_command(*command)  # type: ignore[no-untyped-call]
+            return connection.execute_command(*command)
         except RedisError as error:
             return error
 
