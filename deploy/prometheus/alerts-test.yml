@@ -170,12 +170,12 @@ tests:
     input_series:
       - {series: 'quorate_outbox_up{job="outbox", instance="one"}', values: "1 1 0 0 0"}
       - {series: 'quorate_outbox_oldest_pending_age_seconds{job="outbox", instance="two"}', values: "0 1 61 121 181"}
-      - {series: 'quorate_outbox_refused_events{job="outbox", instance="two"}', values: "0 0 2 2 2"}
-      - {series: 'quorate_outbox_refused_events{job="outbox", instance="three"}', values: "0 0 2 2 2"}
+      - {series: 'quorate_outbox_failing_events{job="outbox", instance="two"}', values: "0 0 2 2 2"}
+      - {series: 'quorate_outbox_failing_events{job="outbox", instance="three"}', values: "0 0 2 2 2"}
     alert_rule_test:
       - {eval_time: 1m, alertname: OutboxUnreachable}
       - {eval_time: 1m, alertname: OutboxDelayed}
-      - {eval_time: 1m, alertname: OutboxEventsRefused}
+      - {eval_time: 1m, alertname: OutboxEventsFailing}
       - eval_time: 4m
         alertname: OutboxUnreachable
         exp_alerts:
@@ -191,9 +191,9 @@ tests:
               summary: "an event of outbox has waited for 3m 1s"
               action: "No relay runs, or Kafka is down or too slow. A relay's log and /health give the reason."
       - eval_time: 4m
-        alertname: OutboxEventsRefused
+        alertname: OutboxEventsFailing
         exp_alerts:
           - exp_labels: {severity: critical, job: outbox}
             exp_annotations:
-              summary: "Kafka has refused 2 events of outbox, which block their keys"
-              action: "`quorate outbox status` shows the errors. Then retry or discard the events."
+              summary: "the relay cannot publish 2 events of outbox, which block their keys"
+              action: "`quorate outbox status` shows the errors. Remove their cause, or discard the events."

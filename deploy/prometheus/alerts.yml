@@ -231,9 +231,10 @@ groups:
         annotations:
           summary: "an event of {{ $labels.job }} has waited for {{ $value | humanizeDuration }}"
           action: "No relay runs, or Kafka is down or too slow. A relay's log and /health give the reason."
-      - alert: OutboxEventsRefused
-        expr: max by (job) (quorate_outbox_refused_events) > 0
+      - alert: OutboxEventsFailing
+        expr: max by (job) (quorate_outbox_failing_events) > 0
+        for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Kafka has refused {{ $value }} events of {{ $labels.job }}, which block their keys"
-          action: "`quorate outbox status` shows the errors. Then retry or discard the events."
+          summary: "the relay cannot publish {{ $value }} events of {{ $labels.job }}, which block their keys"
+          action: "`quorate outbox status` shows the errors. Remove their cause, or discard the events."

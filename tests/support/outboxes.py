@@ -9,7 +9,7 @@ from tests.support.databases import Postgres, XaServer
 
 from quorate import outbox
 
-TABLES = ("quorate_outbox", "quorate_outbox_lease", "quorate_inbox")
+TABLES = ("quorate_outbox", "quorate_outbox_lease", "quorate_inbox", "quorate_dead_letters")
 
 
 class Database:
@@ -41,8 +41,9 @@ class Database:
             connection.commit()
         return ids
 
-    def payloads(self) -> list[str]:
-        return self.run("select payload from quorate_outbox order by sequence_number")
+    def payloads(self) -> list[str | None]:
+        payloads = self.run("select payload from quorate_outbox order by sequence_number")
+        return [None if payload is None else payload.decode() for payload in payloads]
 
     def received(self) -> list[str]:
         ids = self.run("select id from quorate_inbox order by id")
@@ -50,8 +51,6 @@ class Database:
 
     def drop(self) -> None:
         self.run(f"drop table if exists {', '.join(TABLES)}")
-        if self.dialect == "postgresql":
-            self.run("drop function if exists quorate_outbox_notify")
 
     @contextmanager
     def tables(self) -> Iterator["Database"]:

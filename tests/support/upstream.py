@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import httpx
@@ -15,7 +15,8 @@ from tests.support.ensembles import THEIRS
 from quorate.common.address import join_host_port, split_host_port
 from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.testing import kafka_admin
+from quorate.testing import KafkaService, kafka_admin
+from quorate.testing.supervisor_process import SupervisorProcess
 
 
 @contextmanager
@@ -59,3 +60,13 @@ async def _reset(service: str, address: str) -> None:
 
 if __name__ == "__main__":
     asyncio.run(_reset(*sys.argv[1].split("=")))
+
+
+@contextmanager
+def proxied_kafka(upstream: str) -> Iterator[KafkaService]:
+    """Put the proxy for fault rules in front of a cluster, which is given as ``kafka=HOST:PORT``."""
+    with (
+        closing(SupervisorProcess(["kafka"], [f"--upstream={upstream}"], None)) as supervisor,
+        closing(supervisor.connect()) as parts,
+    ):
+        yield parts.get(KafkaService)

@@ -17,13 +17,13 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 log = logging.getLogger(__name__)
 
 
-def run(relay: Relay, backlog: Backlog, http: tuple[str, int] | None) -> int:
+def run(relay: Relay, backlog: Backlog, max_age: float, http: tuple[str, int] | None) -> int:
     """Run until SIGTERM or SIGINT, and return the exit status. Raises UsageError."""
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         if http is not None:
             host, port = http
-            route = OriginCheck([host]).protect_monitoring(host, _Monitoring(env, relay, backlog).route)
+            route = OriginCheck([host]).protect_monitoring(host, _Monitoring(env, relay, backlog, max_age).route)
             env.listen(host, port, HttpServer(env, route).accept)
             open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         relay.start()
@@ -38,26 +38,32 @@ def run(relay: Relay, backlog: Backlog, http: tuple[str, int] | None) -> int:
 
 
 class _Monitoring:
-    def __init__(self, env: AsyncioEnvironment, relay: Relay, backlog: Backlog) -> None:
-        self._loop, self._relay, self._backlog = env.loop, relay, backlog
-        self._scrape: asyncio.Future[list[metrics.Family]] | None = None
-        """The latest query. Concurrent requests share it, so that they cannot exhaust the database's connections."""
+    def __init__(self, env: AsyncioEnvironment, relay: Relay, backlog: Backlog, max_age: float) -> None:
+        self._loop, self._relay, self._backlog, self._max_age = env.loop, relay, backlog, max_age
+        self._queries: dict[str, asyncio.Future[Response]] = {}
+        """The latest query of each path. Concurrent requests share it, so they cannot exhaust the connections."""
 
     def route(self, request: Request) -> Response | Pending:
-        if request.path not in ("/metrics", "/health"):
+        handler = {"/metrics": self._metrics, "/health": self._health}.get(request.path)
+        if handler is None:
             return not_found()
         if request.method != "GET":
             return method_not_allowed("GET, HEAD")
-        if request.path == "/health":
-            error = self._relay.error
-            return json_response({"healthy": not error, "error": error or None}, 503 if error else 200)
-        if self._scrape is None or self._scrape.done():
-            self._scrape = self._loop.run_in_executor(None, self._backlog.families)
-        scrape, pending = self._scrape, Pending()
+        if request.path not in self._queries or self._queries[request.path].done():
+            self._queries[request.path] = self._loop.run_in_executor(None, handler)
+        query, pending = self._queries[request.path], Pending()
 
         def respond(_: object) -> None:
-            pending.respond(Response(200, metrics.encode(scrape.result()), metrics.CONTENT_TYPE))
+            pending.respond(query.result())
 
-        scrape.add_done_callback(respond)
-        pending.cancelled = partial(scrape.remove_done_callback, respond)  # type: ignore[assignment]
+        query.add_done_callback(respond)
+        pending.cancelled = partial(query.remove_done_callback, respond)  # type: ignore[assignment]
         return pending
+
+    def _metrics(self) -> Response:
+        return Response(200, metrics.encode(self._backlog.families()), metrics.CONTENT_TYPE)
+
+    def _health(self) -> Response:
+        problem = self._backlog.problem(self._max_age)
+        body = {"healthy": not problem, "error": problem or None, "relay_error": self._relay.error or None}
+        return json_response(body, 503 if problem else 200)

@@ -11,29 +11,38 @@ Example::
 ``events`` and ``inbox``
     Write into the caller's transaction, through ``connections``.
 ``relay``
-    Moves the events from ``table`` to ``publisher``.
+    Moves the events from ``table`` to ``publisher``, as ``core`` decides.
+``consumer``
+    Applies each event once, with the inbox.
 ``backlog``
     The operator's view of the table.
 ``dialects``
     The tables, and the SQL that differs between the databases.
 """
 
-from quorate.outbox.backlog import Backlog, RefusedEvent, Status
+from quorate.outbox.backlog import Backlog, FailingEvent, Status
 from quorate.outbox.connections import NoTransactionError
+from quorate.outbox.consumer.event import Event
+from quorate.outbox.consumer.loop import AsyncConsumer, Consumer
 from quorate.outbox.dialects import ddl
 from quorate.outbox.events import add, add_async
+from quorate.outbox.guards import UncommittedEventError
 from quorate.outbox.inbox import Inbox
 from quorate.outbox.relay import Relay
 from quorate.outbox.table import DatabaseError
 
 __all__ = [
+    "AsyncConsumer",
     "Backlog",
+    "Consumer",
     "DatabaseError",
+    "Event",
+    "FailingEvent",
     "Inbox",
     "NoTransactionError",
-    "RefusedEvent",
     "Relay",
     "Status",
+    "UncommittedEventError",
     "add",
     "add_async",
     "ddl",

@@ -1,22 +1,26 @@
-"""The operator's view of an outbox: the events that wait, and those that Kafka has refused."""
+"""The operator's view of an outbox: the events that wait, and those that fail."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from quorate.common.metrics import Family, gauge
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.outbox.table import BLOCKED, DatabaseError, Table, parse_url
+from quorate.outbox.core.timings import LEASE
+from quorate.outbox.database import DatabaseAddress, parse_database
+from quorate.outbox.table import DatabaseError, open_table, text
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
+MAX_AGE: Final = 30 * SECOND
 _LISTED_MAX: Final = 100
 
 
-class RefusedEvent(NamedTuple):
-    """An event that Kafka has refused.
+class FailingEvent(NamedTuple):
+    """An event whose last attempt has failed. The later events of its key wait behind it.
 
     Attributes:
         id: The UUID that ``add`` has returned.
@@ -41,20 +45,18 @@ class Status(NamedTuple):
     """The state of an outbox.
 
     Attributes:
-        pending: The number of events that a relay can publish.
+        pending: The number of events in the table.
         age: The seconds since the oldest of those was added, or 0.
-        refused: The number of events that Kafka has refused.
-        blocked: The number of events that wait behind a refused event of their key.
-        relay: The host, process id and random suffix of the relay that holds the lease, or "". An idle one holds none.
-        refused_events: The first 100 refused events.
+        failing: The number of those whose last attempt has failed.
+        relay: The host, process id and random suffix of the relay that publishes, or "".
+        failing_events: The first 100 failing events.
     """
 
     pending: int
     age: float
-    refused: int
-    blocked: int
+    failing: int
     relay: str
-    refused_events: list[RefusedEvent]
+    failing_events: list[FailingEvent]
 
 
 class Backlog:
@@ -63,68 +65,81 @@ class Backlog:
     It is also a collector for prometheus_client: ``REGISTRY.register(Backlog(url))``.
 
     Args:
-        database: A URL, as for ``Relay``.
+        database: The database's address, as for ``Relay``.
 
     Raises:
         UsageError: The URL is invalid, or its driver is not installed.
     """
 
-    def __init__(self, database: str) -> None:
-        self._database = parse_url(database)
+    def __init__(self, database: DatabaseAddress) -> None:
+        self._database = parse_database(database)
+
+    def problem(self, max_age: float = MAX_AGE / SECOND) -> str:
+        """Return "" if the database responds, and its oldest event is at most ``max_age`` seconds old, or the reason.
+
+        This is the health check. It reads one row, and raises no DatabaseError.
+        """
+        try:
+            with closing(open_table(self._database)) as table:
+                rows = table.query(
+                    f"select {table.dialect.age.format('created_at')}, aggregatetype, error "
+                    "from quorate_outbox order by sequence_number limit 1"
+                )
+        except DatabaseError as error:
+            return str(error)
+        if not rows or rows[0][0] <= max_age:
+            return ""
+        age, aggregate_type, reason = _printable(rows[0])
+        return f"an event of {aggregate_type} has waited for {age:.0f} s" + (f": {reason}" if reason else "")
 
     def status(self) -> Status:
         """Count the events. This reads the whole table."""
-        with closing(Table(self._database)) as table:
+        with closing(open_table(self._database)) as table:
             age = table.dialect.age.format
-            counts = table.query(
-                f"select kind, count(*), {age('min(created_at)')} from (select created_at, case when refused then 1 "
-                f"when {BLOCKED} then 2 else 0 end as kind from quorate_outbox e) kinds group by kind"
+            [(pending, oldest, failing)] = table.query(
+                f"select count(*), {age('min(created_at)')}, count(error) from quorate_outbox"
             )
-            holders = table.query(f"select holder from quorate_outbox_lease where expires_at > {table.dialect.now}")
+            # A relay with failing events renews a lease that has no duration.
+            recently = table.dialect.after(-LEASE / SECOND / 2)
+            holders = table.query(f"select holder from quorate_outbox_lease where expires_at > {recently}")
             rows = table.query(
                 f"select id, aggregatetype, aggregateid, type, octet_length(payload), {age('created_at')}, error "
-                f"from quorate_outbox where refused = true order by sequence_number limit {_LISTED_MAX}"
+                "from quorate_outbox where error is not null "
+                f"order by sequence_number limit {min(failing, _LISTED_MAX)}"
             )
-        kinds = {kind: (count, max(float(oldest), 0.0)) for kind, count, oldest in counts}
-        pending, refused, blocked = (kinds.get(kind, (0, 0.0)) for kind in range(3))
-        events = [RefusedEvent(str(row[0]), row[1], row[2], row[3], row[4] or 0, float(row[5]), row[6]) for row in rows]
-        return Status(*pending, refused[0], blocked[0], holders[0][0] if holders else "", events)
+        events = [
+            FailingEvent(str(event_id), topic, key, kind, size or 0, float(waited), error)
+            for event_id, topic, key, kind, size, waited, error in map(_printable, rows)
+        ]
+        return Status(pending, max(float(oldest or 0), 0.0), failing, text(holders[0][0]) if holders else "", events)
 
-    def retry(self, ids: Iterable[UUID | str] | None) -> int:
-        """Let the relay send refused events again, and return their number. None selects all.
+    def discard(self, ids: Iterable[UUID | str]) -> int:
+        """Delete failing events for good, so that the later events of their keys are published. Return their number.
 
         Raises:
-            UsageError: An id is not that of a refused event. Nothing was changed.
+            UsageError: An id is not that of a failing event. Nothing was changed.
         """
-        return self._change("update quorate_outbox set refused = false, error = null", ids)
-
-    def discard(self, ids: Iterable[UUID | str] | None) -> int:
-        """Delete refused events, so that the later events of their keys are published. See ``Backlog.retry``."""
-        return self._change("delete from quorate_outbox", ids)
-
-    def _change(self, statement: str, ids: Iterable[UUID | str] | None) -> int:
-        with closing(Table(self._database)) as table:
-            rows = table.query("select id, sequence_number from quorate_outbox where refused = true")
-            refused = {str(event_id).lower(): number for event_id, number in rows}
-            chosen = list(refused if ids is None else dict.fromkeys(str(one).lower() for one in ids))
-            if unknown := [one for one in chosen if one not in refused]:
-                raise UsageError(f"{unknown[0]!r} is not the id of a refused event; `quorate outbox status` lists them")
-            sql = f"{statement} where sequence_number = %s and refused = true"
-            return sum(table.execute(sql, refused[one]) for one in chosen)
+        with closing(open_table(self._database)) as table:
+            rows = table.query("select id, sequence_number from quorate_outbox where error is not null")
+            failing = {str(text(event_id)).lower(): number for event_id, number in rows}
+            chosen = list(dict.fromkeys(str(one).lower() for one in ids))
+            if unknown := [one for one in chosen if one not in failing]:
+                raise UsageError(f"{unknown[0]!r} is not the id of a failing event; `quorate outbox status` lists them")
+            sql = "delete from quorate_outbox where sequence_number = %s"
+            return sum(table.execute(sql, failing[one]) for one in chosen)
 
     def families(self) -> list[Family]:
         """Return the metrics. If the database fails, there is only ``quorate_outbox_up``."""
-        text = "1 if the outbox's database has responded"
+        meaning = "1 if the outbox's database has responded"
         try:
             status = self.status()
         except DatabaseError:
-            return [gauge("quorate_outbox_up", text, 0)]
+            return [gauge("quorate_outbox_up", meaning, 0)]
         return [
-            gauge("quorate_outbox_up", text, 1),
+            gauge("quorate_outbox_up", meaning, 1),
             gauge("quorate_outbox_pending_events", "Events that wait for a relay", status.pending),
             gauge("quorate_outbox_oldest_pending_age_seconds", "Age of the oldest of those events", status.age),
-            gauge("quorate_outbox_refused_events", "Events that Kafka has refused", status.refused),
-            gauge("quorate_outbox_blocked_events", "Events behind a refused event of their key", status.blocked),
+            gauge("quorate_outbox_failing_events", "Events whose last attempt has failed", status.failing),
         ]
 
     def describe(self) -> list["Metric"]:
@@ -135,5 +150,9 @@ class Backlog:
         """Yield the metrics for prometheus_client."""
         from prometheus_client.core import GaugeMetricFamily
 
-        for name, _, text, samples in self.families():
-            yield from (GaugeMetricFamily(name, text, value) for _, value in samples)
+        for name, _, meaning, samples in self.families():
+            yield from (GaugeMetricFamily(name, meaning, value) for _, value in samples)
+
+
+def _printable(row: Iterable[object]) -> list[Any]:
+    return [text(value, "replace") for value in row]

@@ -9,9 +9,6 @@ from quorate.errors import UsageError
 
 NAME_MAX: Final = 255
 """The length of the columns for names and ids. MySQL may truncate a longer value without an error."""
-CHANNEL: Final = "quorate_outbox"
-LOCK_CLASS: Final = 0x51554F52
-"""With the table's OID, the key of the advisory lock that a relay holds while it waits for a notification."""
 
 
 class Dialect(NamedTuple):
@@ -25,12 +22,6 @@ class Dialect(NamedTuple):
     """A template for the seconds since a time."""
     insert_new: str
     """A template for an insert that skips an existing key. It waits for a transaction that is inserting that key."""
-    delete: str
-    """A template for a delete by primary key. A scan of the table would wait for the rows of open transactions."""
-    negation: str
-    """A template for "not exists". PostgreSQL would plan a join, which stale statistics can make quadratic."""
-    ids: str
-    """The operand of "in", for a parameter with thousands of ids. PostgreSQL 14 would search a list linearly."""
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -44,25 +35,14 @@ POSTGRESQL: Final = Dialect(
     aggregatetype varchar(255) not null,
     aggregateid varchar(255) not null,
     type varchar(255) not null,
-    payload text,
+    payload bytea,
+    traceparent text,
+    tracestate text,
+    headers text,
     sequence_number bigint generated always as identity primary key,
     created_at timestamptz not null default statement_timestamp(),
-    refused boolean not null default false,
     error text
 )""",
-        """create index if not exists quorate_outbox_refused on quorate_outbox (aggregatetype, aggregateid)
-    where refused""",
-        # Transactions that notify commit one at a time, so they notify only if a relay sleeps. Otherwise their shared
-        # lock keeps the relays from falling asleep before the commit.
-        f"""create or replace function quorate_outbox_notify() returns trigger language plpgsql as $$
-begin
-    if not pg_try_advisory_xact_lock_shared({LOCK_CLASS}, cast(tg_relid as integer)) then
-        notify {CHANNEL};
-    end if;
-    return null;
-end $$""",
-        """create or replace trigger quorate_outbox_notify after insert on quorate_outbox
-    for each statement execute function quorate_outbox_notify()""",
         """create table if not exists quorate_outbox_lease (
     id integer primary key,
     holder varchar(255) not null,
@@ -75,14 +55,22 @@ end $$""",
     primary key (consumer, id)
 )""",
         "create index if not exists quorate_inbox_age on quorate_inbox (consumer, received_at)",
+        """create table if not exists quorate_dead_letters (
+    consumer varchar(255) not null,
+    id varchar(400) not null,
+    topic varchar(255) not null,
+    event text not null,
+    error text not null,
+    failed_at timestamptz not null default statement_timestamp(),
+    replay boolean not null default false,
+    primary key (consumer, id)
+)""",
+        "create index if not exists quorate_dead_letters_replay on quorate_dead_letters (consumer, replay, failed_at)",
     ),
     now="statement_timestamp()",
     interval="{} * interval '1 microsecond'",
     age="extract(epoch from statement_timestamp() - {})",
     insert_new="insert into {} on conflict do nothing returning 1",
-    delete="delete from {0}",
-    negation="{} is not true",
-    ids="(select unnest(cast(%s as uuid[])))",
 )
 
 MYSQL: Final = Dialect(
@@ -92,12 +80,13 @@ MYSQL: Final = Dialect(
     aggregatetype varchar(255) not null,
     aggregateid varchar(255) not null,
     type varchar(255) not null,
-    payload longtext,
+    payload longblob,
+    traceparent text,
+    tracestate text,
+    headers longtext,
     sequence_number bigint not null auto_increment primary key,
     created_at datetime(6) not null default (utc_timestamp(6)),
-    refused boolean not null default false,
-    error text,
-    index quorate_outbox_refused (refused, aggregatetype, aggregateid)
+    error text
 ) engine = InnoDB character set utf8mb4 collate utf8mb4_bin""",
         """create table if not exists quorate_outbox_lease (
     id integer primary key,
@@ -112,25 +101,77 @@ MYSQL: Final = Dialect(
     primary key (consumer, id),
     index quorate_inbox_age (consumer, received_at)
 ) engine = InnoDB""",
+        """create table if not exists quorate_dead_letters (
+    consumer varchar(255) not null,
+    id varchar(400) not null,
+    topic varchar(255) not null,
+    event longtext not null,
+    error text not null,
+    failed_at datetime(6) not null default (utc_timestamp(6)),
+    replay boolean not null default false,
+    primary key (consumer, id),
+    index quorate_dead_letters_replay (consumer, replay, failed_at)
+) engine = InnoDB character set utf8mb4 collate utf8mb4_bin""",
     ),
     now="utc_timestamp(6)",
     interval="interval {} microsecond",
     age="timestampdiff(microsecond, {}, utc_timestamp(6)) / 1e6",
     # With "on duplicate key", the count of rows would depend on a flag of the connection.
     insert_new="insert ignore into {}",
-    delete="delete {0} from {0} force index (primary)",
-    negation="not {}",
-    ids="%s",
 )
 
-DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL}
+SQLITE: Final = POSTGRESQL._replace(
+    ddl=(
+        """create table if not exists quorate_outbox (
+    id text not null,
+    aggregatetype text not null,
+    aggregateid text not null,
+    type text not null,
+    payload blob,
+    traceparent text,
+    tracestate text,
+    headers text,
+    sequence_number integer primary key autoincrement,
+    created_at real not null default (julianday('now')),
+    error text
+)""",
+        """create table if not exists quorate_outbox_lease (
+    id integer primary key,
+    holder text not null,
+    expires_at real not null
+)""",
+        """create table if not exists quorate_inbox (
+    consumer text not null,
+    id text not null,
+    received_at real not null default (julianday('now')),
+    primary key (consumer, id)
+)""",
+        """create table if not exists quorate_dead_letters (
+    consumer text not null,
+    id text not null,
+    topic text not null,
+    event text not null,
+    error text not null,
+    failed_at real not null default (julianday('now')),
+    replay boolean not null default false,
+    primary key (consumer, id)
+)""",
+    ),
+    now="julianday('now')",
+    interval="{} / 86400e6",
+    age="(julianday('now') - {}) * 86400",
+    insert_new="insert into {} on conflict do nothing",
+)
+"""For an application's unit tests. No relay runs on it, but it has all tables, so that one migration fits all."""
+
+DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL, "sqlite": SQLITE}
 """The dialects by their names in SQLAlchemy and Django."""
 
 
 def dialect_of(name: str) -> Dialect:
     """Return the dialect with this name. Raises UsageError."""
     if name not in DIALECTS:
-        raise UsageError(f"the database is {name!r}, expected postgresql, mysql or mariadb")
+        raise UsageError(f"the database is {name!r}, expected postgresql, mysql, mariadb or sqlite")
     return DIALECTS[name]
 
 
@@ -138,7 +179,7 @@ def ddl(database: str) -> list[str]:
     """Return the statements that create the tables of the outbox and the inbox, unless they exist.
 
     Args:
-        database: ``postgresql``, ``mysql`` or ``mariadb``.
+        database: ``postgresql``, ``mysql``, ``mariadb``, or ``sqlite`` for unit tests.
 
     Raises:
         UsageError: The name is another one.

@@ -1,169 +1,236 @@
-"""Sends events with confluent-kafka, as the records that Debezium's outbox event router would send."""
+"""Sends events with confluent-kafka, as the records that Debezium's outbox event router would send.
 
+Kafka must store a prefix of each series. A producer does not promise that: if a batch is refused or times out, it goes
+on with the next one, even if it is idempotent. So a series is sent in steps, each after the last one's acknowledgment:
+
+1. The first event goes through a plain producer. A topic or partition that fails gets no further than this.
+2. The second goes through a gapless producer. The partition then knows that producer's sequence numbers. Before that,
+   Apache Kafka accepts any of them, and so a later batch after it has rejected the first (KAFKA-15591).
+3. All others follow at once. The broker rejects a gap in the sequence numbers, and the producer never skips a record:
+   it has no timeout, and stops for good at an error (librdkafka's ``enable.gapless.guarantee``). It is then replaced.
+
+A short series is sent one event at a time.
+
+Only an offset is an acknowledgment. librdkafka reports a batch as delivered, without one, if a later one succeeds.
+"""
+
+import json
 import logging
 import time
-from collections import deque
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.common.extras import importing
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
-from quorate.outbox.table import Event
+from quorate.outbox.core.messages import Failure, Route, Row, Series, SeriesOutcome
 
 log = logging.getLogger(__name__)
+# librdkafka warns of this setting at each start. The user has not chosen it, and cannot change it.
+log.addFilter(lambda record: "enable.gapless.guarantee is experimental" not in record.getMessage())
 
 _DEFAULTS: Final = {
     "client.id": "quorate-outbox",
-    "enable.idempotence": True,
     "message.timeout.ms": 30_000,
     # As Java's producer, so that a key stays in its partition when Kafka Connect replaces the relay.
     "partitioner": "murmur2_random",
-    # The events of a missing topic occupy the window for this long.
     "topic.metadata.propagation.max.ms": 5000,
+    # A producer remembers that a topic is missing or forbidden until the next refresh.
+    "topic.metadata.refresh.interval.ms": 3000,
+    "metadata.max.age.ms": 900_000,
 }
+_PLAIN: Final = {"enable.idempotence": False}
+"""After an error, an idempotent producer stops all partitions until each of its requests has a response."""
+_GAPLESS: Final = {"enable.idempotence": True, "enable.gapless.guarantee": True, "message.timeout.ms": 0}
 _RESERVED: Final = (
-    "acks", "default.topic.config", "delivery.report.only.error", "request.required.acks", "transactional.id",
+    "acks", "default.topic.config", "delivery.report.only.error", "enable.gapless.guarantee",
+    "message.send.max.retries", "queuing.strategy", "request.required.acks", "retries", "transactional.id",
 )  # fmt: skip
-"""With these settings, an event could be deleted before it is safe, or could never be confirmed."""
-_ERRORS_OF_A_TOPIC: Final = ("TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION", "UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC")
-_ERRORS_OF_A_RECORD: Final = (
-    "INVALID_RECORD", "MSG_SIZE_TOO_LARGE", "POLICY_VIOLATION", "RECORD_LIST_TOO_LARGE", "_INVALID_ARG",
+"""With these settings, an event could be deleted before it is safe, be overtaken, or never be confirmed."""
+_TIMEOUT_NAMES: Final = ("message.timeout.ms", "delivery.timeout.ms")
+_ERRORS_OF_A_BATCH: Final = (
+    "INVALID_RECORD", "MSG_SIZE_TOO_LARGE", "POLICY_VIOLATION", "RECORD_LIST_TOO_LARGE", "_GAPLESS_GUARANTEE",
+    "_INVALID_DIFFERENT_RECORD",
 )  # fmt: skip
-RETRY_PAUSE: Final = 1 * SECOND
-_METADATA_TIMEOUT: Final = 1 * SECOND
+_SHORT_SERIES: Final = 3
+_FLUSH: Final = 2 * MILLISECOND
+"""A thread can wait for only one producer at a time."""
 
 
-@dataclass(slots=True)
-class _Queue:
-    """The events of one key. The other fields describe the first, which is in flight unless ``retry_at`` is set."""
+class _Kind(NamedTuple):
+    route: Route
+    gapless: bool
 
-    events: deque[Event]
-    sent_at: float
-    error: Any = None
-    retry_at: float | None = None
+
+@dataclass(slots=True, eq=False)
+class _Transfer:
+    """A series in flight."""
+
+    series: Series
+    producer: Any = None
+    """The producer of the latest step."""
+    sent: int = 0
+    sent_at: float = 0.0
+    acknowledged: int = 0
+    failure: Failure | None = None
+    """The failure of the event after the acknowledged ones. Later reports do not count."""
 
 
 class Publisher:
-    """The relay's window of events, and its producers, for one thread. Raises UsageError if a setting is invalid."""
+    """The relay's producers, for one thread. Raises UsageError if a setting is invalid."""
 
     def __init__(self, settings: Mapping[str, Any], topic_prefix: str) -> None:
         with importing("outbox", "the outbox's relay"):
-            from confluent_kafka import KafkaError, KafkaException, Producer
-        for name, value in settings.items():
-            if name.removeprefix("topic.") in _RESERVED and not (name.endswith("acks") and value in ("all", "-1", -1)):
-                raise UsageError(f"the relay does not allow the producer's setting {name}")
-        if not settings.get("bootstrap.servers"):
-            raise UsageError("the relay needs Kafka's address, in the producer's setting bootstrap.servers")
-        chosen = {**_DEFAULTS, "logger": log, **settings}
-        if "delivery.timeout.ms" in chosen:
-            del chosen["message.timeout.ms"]  # The two names are aliases.
+            import confluent_kafka
+        self._library: Any = confluent_kafka
+        self._prefix = topic_prefix
+        self._settings = _checked(settings)
+        self._may_pipeline = str(settings.get("enable.idempotence")).lower() not in ("false", "f", "0")
+        self._producers: dict[_Kind, Any] = {}
+        self._transfers: dict[_Kind, dict[_Transfer, None]] = {}
+        """The transfers that wait for each producer, the oldest first."""
+        self._ready: list[_Transfer] = []
+        """The transfers whose step has ended."""
         try:
-            self._producers = [Producer(chosen)]
-        except KafkaException as error:
+            for gapless in {False, self._may_pipeline}:
+                self._open(_Kind(Route.SHARED, gapless))
+        except confluent_kafka.KafkaException as error:
+            self.close()
             raise UsageError(f"the producer's settings are invalid: {error.args[0].str()}") from None
-        self._new_unbatched_producer = partial(Producer, {**chosen, "batch.num.messages": 1})
-        self._exception, self._error, self._prefix = KafkaException, KafkaError, topic_prefix
-        self._queues: dict[tuple[str, str], _Queue] = {}
-        self._results: dict[Event, str] = {}
+        self._timeout = int(self._settings["message.timeout.ms"]) * MILLISECOND / SECOND
 
     def close(self) -> None:
-        self.drop_unsent()
-        for producer in self._producers:
+        for kind in list(self._producers):
+            self._discard(kind, Failure("the relay has stopped"))
+
+    @property
+    def idle(self) -> bool:
+        return not (self._ready or any(self._transfers.values()))
+
+    def send(self, batch: Iterable[Series]) -> None:
+        for series in batch:
+            self._send_step(_Transfer(series))
+
+    def poll(self) -> list[SeriesOutcome]:
+        """Wait for a few milliseconds, unless nothing is in flight. This also runs callbacks, such as ``oauth_cb``."""
+        for kind in list(self._producers):
+            self._flush(kind)
+        ready, self._ready = self._ready, []
+        outcomes = []
+        for transfer in ready:
+            if transfer.failure or transfer.acknowledged == len(transfer.series.events):
+                outcomes.append(SeriesOutcome(transfer.series.events, transfer.acknowledged, transfer.failure))
+            else:
+                self._send_step(transfer)
+        return outcomes
+
+    def _open(self, kind: _Kind) -> Any:
+        if kind not in self._producers:
+            settings = self._settings | (_GAPLESS if kind.gapless else _PLAIN)
+            if kind.route is Route.UNBATCHED:
+                settings["batch.num.messages"] = 1
+            self._producers[kind], self._transfers[kind] = self._library.Producer(settings), {}
+        return self._producers[kind]
+
+    def _flush(self, kind: _Kind) -> None:
+        waiting = self._transfers[kind]
+        try:
+            self._producers[kind].flush(_FLUSH / SECOND if waiting else 0)
+        except self._library.KafkaException as error:
+            self._discard(kind, _failure(error.args[0]))
+            return
+        if kind.gapless and waiting and 0 < self._timeout < time.monotonic() - next(iter(waiting)).sent_at:
+            self._discard(kind, Failure(f"no response within {self._timeout:g} s"))
+
+    def _discard(self, kind: _Kind, failure: Failure) -> None:
+        """Drop a producer, and fail the series that wait for it."""
+        producer = self._producers.pop(kind)
+        with suppress(self._library.KafkaException):
+            producer.poll(0)
+        for transfer in list(self._transfers[kind]):
+            self._end_step(kind, transfer, failure)
+        with suppress(self._library.KafkaException):
             producer.purge()
             producer.flush(0)
 
-    def window(self) -> list[Event]:
-        return [event for queue in self._queues.values() for event in queue.events]
-
-    def longest_wait(self) -> float:
-        """Return the seconds for which the oldest event that was sent has waited for Kafka, or 0 without events."""
-        return time.monotonic() - min(queue.sent_at for queue in self._queues.values()) if self._queues else 0.0
-
-    def problem(self, seconds: float) -> str:
-        """Describe an event that has had a retriable error, or has waited for ``seconds``. Otherwise return ""."""
-        limit = time.monotonic() - seconds
-        for (aggregate_type, _), queue in self._queues.items():
-            if (failed := queue.error is not None and not _is_permanent(queue.error)) or queue.sent_at <= limit:
-                reason = queue.error.str() if failed else f"no result within {seconds:g} s"
-                return f"Kafka has not acknowledged an event for {self._prefix}{aggregate_type}: {reason}"
-        return ""
-
-    def send(self, events: Iterable[Event]) -> None:
-        """Add events to the window, in order."""
-        now = time.monotonic()
-        for event in events:
-            if queue := self._queues.get(key := (event.aggregate_type, event.aggregate_id)):
-                queue.events.append(event)
-            else:
-                queue = self._queues[key] = _Queue(deque([event]), now)
-                self._produce(queue, self._producers[0])
-
-    def drop_unsent(self) -> None:
-        """Keep only the events that are in flight."""
-        self._queues = {key: queue for key, queue in self._queues.items() if queue.retry_at is None}
-        for queue in self._queues.values():
-            queue.events = deque([queue.events[0]])
-
-    def flush(self, seconds: float) -> dict[Event, str]:
-        """Publish until the window is empty or the time has passed. This also runs callbacks, such as ``oauth_cb``.
-
-        Return the events that have left the window: with "" if Kafka has acknowledged them, or else with its error.
-        """
-        now = time.monotonic()
-        self._retry([queue for queue in self._queues.values() if queue.retry_at is not None and queue.retry_at <= now])
-        for producer in self._producers:
-            producer.flush(seconds / len(self._producers))
-        if self._queues:
-            time.sleep(max(now + seconds - time.monotonic(), 0))
-        results, self._results = self._results, {}
-        return results
-
-    def _retry(self, due: list[_Queue]) -> None:
-        """Send events again, in such a way that the same permanent error proves that Kafka refuses them."""
-        for name in {queue.events[0].aggregate_type for queue in due if queue.error.name() in _ERRORS_OF_A_TOPIC}:
-            try:  # The producer may remember an error that an operator has since resolved.
-                self._producers[0].list_topics(self._prefix + name, _METADATA_TIMEOUT / SECOND)
-            except self._exception as error:
-                for queue in [queue for queue in due if queue.events[0].aggregate_type == name]:
-                    queue.error = error.args[0]
-        for queue in due:
-            # Kafka refuses a whole batch, so only an event that fails alone is to blame.
-            alone = queue.error.name() in _ERRORS_OF_A_RECORD
-            if alone and len(self._producers) == 1:
-                self._producers.append(self._new_unbatched_producer())
-            self._produce(queue, self._producers[alone])
-
-    def _produce(self, queue: _Queue, producer: Any) -> None:
-        event, report, queue.retry_at = queue.events[0], partial(self._report, queue), None
-        topic, headers = self._prefix + event.aggregate_type, [("id", event.id), ("type", event.type)]
+    def _send_step(self, transfer: _Transfer) -> None:
+        events, first = transfer.series.events, transfer.sent
+        kind = _Kind(transfer.series.route, self._may_pipeline and len(events) > _SHORT_SERIES and first > 0)
+        end = len(events) if kind.gapless and transfer.producer is self._producers.get(kind) else first + 1
         try:
-            producer.produce(topic, event.payload, event.aggregate_id, headers=headers, on_delivery=report)
-        except BufferError:
-            report(self._error(self._error._QUEUE_FULL))
-        except ValueError as error:
-            report(self._error(self._error._INVALID_ARG, str(error)))
-        except self._exception as error:
-            report(error.args[0])
+            transfer.producer = producer = self._open(kind)
+            for index in range(first, end):
+                event = events[index]
+                producer.produce(
+                    self._prefix + event.key[0],
+                    event.payload,
+                    _encoded(event.key[1]),
+                    headers=_headers(event),
+                    on_delivery=partial(self._on_report, kind, transfer, index),
+                )
+                transfer.sent += 1
+        except (BufferError, ValueError, self._library.KafkaException) as error:
+            # If a part was sent, the next step starts with this event.
+            if transfer.sent == first:
+                is_kafka_error = isinstance(error, self._library.KafkaException)
+                transfer.failure = Failure(_failure(error.args[0]).text if is_kafka_error else str(error))
+                self._ready.append(transfer)
+                return
+        transfer.sent_at = time.monotonic()
+        self._transfers[kind][transfer] = None
 
-    def _report(self, queue: _Queue, error: Any, _: object = None) -> None:
-        now, event = time.monotonic(), queue.events[0]
-        if error is None:
-            self._results[queue.events.popleft()] = ""
-            queue.sent_at, queue.error = now, None
-        elif _is_permanent(error) and queue.error is not None and queue.error.code() == error.code():
-            self._results[event] = f"{error.name()}: {error.str()}"
-            queue.events.clear()
-        else:
-            queue.error, queue.retry_at = error, now if _is_permanent(error) else now + RETRY_PAUSE / SECOND
+    def _on_report(self, kind: _Kind, transfer: _Transfer, index: int, error: Any, message: Any) -> None:
+        if transfer.failure:
             return
-        if queue.events:
-            self._produce(queue, self._producers[0])
+        if error is not None:
+            self._end_step(kind, transfer, _failure(error))
+        elif (offset := message.offset()) is None or offset < 0 or index != transfer.acknowledged:
+            self._end_step(kind, transfer, Failure("the producer has reported no offset"))
         else:
-            del self._queues[event.aggregate_type, event.aggregate_id]
+            transfer.acknowledged += 1
+            if transfer.acknowledged == transfer.sent:
+                self._end_step(kind, transfer, None)
+
+    def _end_step(self, kind: _Kind, transfer: _Transfer, failure: Failure | None) -> None:
+        transfer.failure = failure
+        del self._transfers[kind][transfer]
+        self._ready.append(transfer)
 
 
-def _is_permanent(error: Any) -> bool:
-    return error.name() in (*_ERRORS_OF_A_TOPIC, *_ERRORS_OF_A_RECORD)
+def _checked(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings with the defaults. Raises UsageError."""
+    chosen = {**_DEFAULTS, "logger": log}
+    for name, value in settings.items():
+        short = name.removeprefix("topic.")
+        if short in _RESERVED and not (name.endswith("acks") and value in ("all", "-1", -1)):
+            raise UsageError(f"the relay does not allow the producer's setting {name}")
+        if short == "partitioner" and value == "random":
+            raise UsageError("the relay does not allow the random partitioner, expected one that follows the key")
+        chosen[_TIMEOUT_NAMES[0] if short in _TIMEOUT_NAMES else name] = value
+    if not chosen.get("bootstrap.servers"):
+        raise UsageError("the relay needs Kafka's address, in the producer's setting bootstrap.servers")
+    return chosen
+
+
+def _failure(error: Any) -> Failure:
+    return Failure(f"{error.name()}: {error.str()}", error.name() in _ERRORS_OF_A_BATCH)
+
+
+def _encoded(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
+def _headers(event: Row) -> list[tuple[str, bytes]]:
+    """Return the record's headers. Raises ValueError for a row that plain SQL has filled wrongly."""
+    headers = {"id": event.id, "type": event.type, "traceparent": event.traceparent, "tracestate": event.tracestate}
+    if event.headers is not None:
+        further = None
+        with suppress(ValueError, RecursionError):
+            further = json.loads(event.headers)
+        if not isinstance(further, dict) or not all(isinstance(value, str) for value in further.values()):
+            raise ValueError("the column headers is invalid, expected a JSON object whose values are strings")
+        headers |= {name: value for name, value in further.items() if headers.get(name) is None}
+    return [(name, _encoded(value)) for name, value in headers.items() if value is not None]

@@ -1,160 +1,49 @@
 """The connection on which a relay or an operator reads and changes the outbox.
 
-Each statement commits by itself, so a frozen process holds no row lock.
+Each statement commits by itself, so a frozen process holds no row lock. On PostgreSQL the session has no state, so a
+pooler may share it.
 """
 
-import re
-import selectors
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cached_property, partial
-from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
+from itertools import accumulate
+from math import inf
+from typing import Any, ClassVar, Final
 
-from quorate.common.extras import importing
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.errors import QuorateError, UsageError
-from quorate.outbox.dialects import CHANNEL, LOCK_CLASS, MYSQL, POSTGRESQL, Dialect
+from quorate.errors import QuorateError
+from quorate.outbox.core.messages import Page, Read, Row, Survey, SurveyResult
+from quorate.outbox.database import TIMEOUT, Database
+from quorate.outbox.dialects import POSTGRESQL
 
-BATCH_EVENTS: Final = 500
-_BATCH_BYTES: Final = 8 << 20
-_SMALL_PAYLOAD: Final = _BATCH_BYTES // BATCH_EVENTS
+_PAGE_BYTES: Final = 4 << 20
+_SCAN_MAX: Final = 1_000_000
+"""The sequence numbers that one statement skips. A scan of a huge backlog would time out again and again."""
 _SERVER_TIMEOUT: Final = 25 * SECOND
 """It is shorter than the client's, so that a server that works names the cause."""
-_TIMEOUT: Final = 30 * SECOND
-_LIBPQ_DEFAULTS: Final = {
-    "client_encoding": "utf8",
-    "connect_timeout": 10,
-    "fallback_application_name": "quorate outbox",
-    "target_session_attrs": "read-write",
-}
-_MYSQL_OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket")
-_SLEEP_LOCK: Final = f"{LOCK_CLASS}, 'quorate_outbox'::regclass::oid::integer"
-BLOCKED: Final = (
-    "exists (select 1 from quorate_outbox r "
-    "where r.refused = true and r.aggregatetype = e.aggregatetype and r.aggregateid = e.aggregateid)"
-)
-"""The condition that Kafka has refused an event with the key of the event ``e``."""
+_KEY_COLUMNS: Final = ("aggregatetype", "aggregateid")
+_SIZE: Final = "coalesce(octet_length(payload), 0) + coalesce(octet_length(headers), 0)"
 
 
 class DatabaseError(QuorateError):
     """The outbox's database cannot be reached, or has rejected a statement."""
 
 
-class Event(NamedTuple):
-    """A row of the outbox."""
-
-    sequence_number: int
-    id: str
-    aggregate_type: str
-    aggregate_id: str
-    type: str
-    payload: str | None
-    size: int
-
-
-class Database(NamedTuple):
-    """A parsed URL."""
-
-    dialect: Dialect
-    connect: Callable[[], Any]
-    error: type[Exception]
-
-
-def parse_url(url: str) -> Database:
-    """Parse a URL, or a connection string of libpq. Raises UsageError, whose message has no password."""
-    url = re.sub(r"\A(\w+)\+\w+://", r"\1://", url)
-    if re.match(r"\w+://[^@]*[@/?#].*@", url):
-        # The driver would take a part of the password for the host or port, and show it in its error.
-        raise UsageError("the database's URL is ambiguous, expected %40, %2F, %3F and %23 for @, /, ? and # in a value")
-    if url.startswith(("mysql://", "mariadb://")):
-        return _mysql(url)
-    if not re.match(r"postgres(ql)?://|\s*\w+\s*=", url):
-        raise UsageError("the database's URL is invalid, expected postgresql://…, mysql://… or mariadb://…")
-    with importing("postgres", "the outbox's relay"):
-        import psycopg
-    try:
-        settings = {**_LIBPQ_DEFAULTS, **psycopg.conninfo.conninfo_to_dict(url)}
-    except psycopg.Error:
-        raise UsageError("the database's URL is invalid, expected postgresql://user:password@host/database") from None
-    conninfo = psycopg.conninfo.make_conninfo("", **settings)  # type: ignore[arg-type]
-    # A prepared statement would keep a plan for an almost empty table, and fails behind some poolers.
-    return Database(
-        POSTGRESQL, partial(psycopg.connect, conninfo, autocommit=True, prepare_threshold=None), psycopg.Error
-    )
-
-
-def _mysql(url: str) -> Database:
-    with importing("mysql", "the outbox's relay"):
-        import pymysql
-    try:
-        parts = urlsplit(url)
-        port = parts.port or 3306
-    except ValueError:
-        raise UsageError("the database's URL is invalid, expected mysql://user:password@host/database") from None
-    options: dict[str, Any] = dict(parse_qsl(parts.query, keep_blank_values=True))
-    if unknown := sorted(set(options) - set(_MYSQL_OPTIONS)):
-        raise UsageError(f"the database's URL has the option {unknown[0]}, expected {', '.join(_MYSQL_OPTIONS)}")
-    if tls := {name for name in options if name.startswith("ssl_")}:
-        if not options.get("ssl_ca") or ("ssl_key" in tls and not options.get("ssl_cert")):
-            raise UsageError("the database's URL has incomplete TLS options, expected ssl_ca, and ssl_cert for ssl_key")
-        options |= {"ssl_verify_cert": True, "ssl_verify_identity": True}
-    connect = partial(
-        pymysql.connect,
-        host=parts.hostname,
-        port=port,
-        user=unquote(parts.username or "") or None,
-        password=unquote_to_bytes(parts.password or ""),
-        database=unquote(parts.path[1:]) or None,
-        autocommit=True,
-        client_flag=pymysql.constants.CLIENT.FOUND_ROWS,  # As in PostgreSQL, an update counts the unchanged rows too.
-        use_unicode=False,
-        read_timeout=_TIMEOUT // SECOND,
-        write_timeout=_TIMEOUT // SECOND,
-        # At a higher level, the relay's statements would lock the gaps into which the application inserts.
-        init_command="set session transaction isolation level read committed",
-        **{**options, "charset": "utf8mb4"},
-    )
-    return Database(MYSQL, connect, pymysql.Error)
-
-
-def _decoded(value: object) -> object:
-    """Replace the surrogates that MariaDB's text can contain. A decoding error would stop all keys."""
-    return value.decode(errors="replace") if isinstance(value, bytes) else value
-
-
-def _with_deadline(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-    """Limit an operation of psycopg, which resumes it ten times a second. TCP cannot detect a frozen server."""
-    deadline, ready = time.monotonic() + _TIMEOUT / SECOND, None
-    try:
-        while time.monotonic() < deadline:
-            ready = yield steps.send(ready)
-    except StopIteration as end:
-        return end.value
-    raise TimeoutError(f"no response within {_TIMEOUT / SECOND:g} s")
-
-
-class Table:
+class Table(ABC):
     """An open connection, for one thread. The constructor and all methods except ``close`` raise DatabaseError."""
+
+    INSERT_TIME: ClassVar[int]
+    """The longest time for which a transaction can have a sequence number before ``survey`` lists it."""
+    _SOURCE: ClassVar[str]
+    """An expression that changes if the server or the table is another one."""
+    _DELETE: ClassVar[str]
 
     def __init__(self, database: Database) -> None:
         self.dialect, self._error = database.dialect, database.error
-        self._listening = self._notified = self._asleep = False
         with self._translating():
             self._connection = database.connect()
-        if self.dialect is POSTGRESQL:
-            wait = self._connection.wait
-            self._connection.wait = lambda steps, *rest, **named: wait(_with_deadline(steps), *rest, **named)
-        if self._owns_session:
-            # Serializable reads of the outbox would cause serialization failures in the application.
-            self.execute("set default_transaction_isolation = 'read committed'")
-            # A policy that hides events, or keeps them from being deleted, becomes an error.
-            self.execute("set row_security = off")
-            # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
-            self.execute(f"set tcp_user_timeout = {_SERVER_TIMEOUT // MILLISECOND}")
-            # A backend that waits for a lock does not notice that its client has left.
-            self.execute(f"set statement_timeout = {_SERVER_TIMEOUT // MILLISECOND}")
 
     def close(self) -> None:
         self._connection.close()
@@ -170,68 +59,92 @@ class Table:
             raise DatabaseError(f"the outbox's database: {reason}{hint}") from error
 
     def query(self, sql: str, *parameters: object) -> list[Any]:
-        """Return a statement's rows."""
-        with self._translating(), self._connection.cursor() as cursor:
-            cursor.execute(sql, parameters or None)
-            rows: list[Any] = cursor.fetchall()
-        return [tuple(map(_decoded, row)) for row in rows] if self.dialect is MYSQL else rows
+        """Return a statement's rows. Pass their texts to ``text``."""
+        with self._translating(), self._run(sql, parameters) as cursor:
+            return list(cursor.fetchall())
 
     def execute(self, sql: str, *parameters: object) -> int:
         """Return the number of rows that a statement has matched."""
-        with self._translating(), self._connection.cursor() as cursor:
-            cursor.execute(sql, parameters or None)
+        with self._translating(), self._run(sql, parameters) as cursor:
             return int(cursor.rowcount)
 
-    # ---- Events
+    @abstractmethod
+    def _run(self, sql: str, parameters: Sequence[object]) -> Any:
+        """Run a statement, and return its cursor."""
 
-    def oldest(self, held: Sequence[Event] = ()) -> list[Event]:
-        """Return the committed events with the lowest sequence numbers, except ``held`` and those of blocked keys.
+    @abstractmethod
+    def _name_in(self, column: str, names: Sequence[str]) -> tuple[str, object]:
+        """Return the condition that the column has exactly one of these values, and its parameter."""
 
-        There is no position to resume from, because a transaction can commit a lower number at any time.
-        """
-        ids = [self._list([event.id for event in held])] if held else []  # A restored database reuses numbers.
+    @abstractmethod
+    def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:
+        """Return the condition for these events. The ids must match too, because a restored database reuses numbers."""
+
+    @abstractmethod
+    def _writers(self, after: int, until: int) -> frozenset[str]:
+        """Return names for the transactions that may still commit one of these numbers."""
+
+    # ---- The commands of the relay's core
+
+    def read(self, read: Read) -> Page:
+        while (read.path or read.excluded) and (end := read.after + _SCAN_MAX) < min(read.horizon, read.until or inf):
+            page = self._read(read._replace(until=end))
+            if page.events:
+                return page._replace(more=True)
+            [(following,)] = self.query(
+                f"select min(sequence_number) from quorate_outbox where sequence_number > {end}"
+            )
+            read = read._replace(after=min(read.horizon, following - 1) if following else read.horizon)
+        return self._read(read)
+
+    def _read(self, read: Read) -> Page:
+        """Read small events in one query. For large ones, the first query only finds out how many fit into a page."""
+        size_max = _PAGE_BYTES // read.limit
+        page = self._select(read, f"case when {_SIZE} <= {size_max} then {{}} end")
+        if all(event.size <= size_max for event in page.events):
+            return page
+        fitting = sum(total <= _PAGE_BYTES for total in accumulate(event.size for event in page.events))
+        return self._select(read._replace(limit=max(fitting, 1)), "{}")
+
+    def _select(self, read: Read, content: str) -> Page:
+        """Read a page. ``content`` is a template for the columns that can be large."""
+        conditions, parameters = [f"sequence_number > {read.after}"], []
+        if read.until is not None:
+            conditions.append(f"sequence_number <= {read.until}")
+        for column, name in zip(_KEY_COLUMNS, read.path, strict=False):
+            condition, parameter = self._name_in(column, [name])
+            conditions.append(condition)
+            parameters.append(parameter)
+        if read.excluded:
+            condition, parameter = self._name_in(_KEY_COLUMNS[len(read.path)], read.excluded)
+            conditions.append(f"not ({condition})")
+            parameters.append(parameter)
         rows = self.query(
-            "select sequence_number, id, aggregatetype, aggregateid, type, octet_length(payload), "
-            f"case when octet_length(payload) <= {_SMALL_PAYLOAD} then payload end "
-            f"from quorate_outbox e where {f'id not in {self.dialect.ids} and' if held else ''} "
-            f"{self.dialect.negation.format(BLOCKED)} order by sequence_number limit {BATCH_EVENTS}",
-            *ids,
+            f"select (select {self._SOURCE}), sequence_number, concat(id), aggregatetype, aggregateid, {_SIZE}, type, "
+            f"{content.format('payload')}, traceparent, tracestate, {content.format('headers')}, error "
+            f"from quorate_outbox where {' and '.join(conditions)} order by sequence_number limit {read.limit}",
+            *parameters,
         )
-        events, total = [], 0
-        for number, event_id, aggregate_type, aggregate_id, event_type, size, payload in rows:
-            events.append(Event(number, str(event_id), aggregate_type, aggregate_id, event_type, payload, size or 0))
-            if (total := total + events[-1].size) >= _BATCH_BYTES:
-                break
-        if not (large := [event for event in events if event.size > _SMALL_PAYLOAD]):
-            return events
-        found = dict(self.query(*self._among("select sequence_number, payload from quorate_outbox", large)))
-        # Another relay has published those that are missing.
-        events = [event for event in events if event.size <= _SMALL_PAYLOAD or event.sequence_number in found]
-        return [event._replace(payload=found.get(event.sequence_number, event.payload)) for event in events]
+        events = [
+            Row(number, text(event_id), (text(topic), text(key)), size, text(kind), payload, *map(text, rest))
+            for _, number, event_id, topic, key, size, kind, payload, *rest in rows
+        ]
+        return Page(events, len(events) == read.limit, text(rows[0][0]) if rows else None)
 
-    def delete(self, events: Sequence[Event]) -> None:
-        if events:
-            self.execute(*self._among(self.dialect.delete.format("quorate_outbox"), events))
+    def survey(self, survey: Survey) -> SurveyResult:
+        writers = self._writers(survey.after, survey.until) if survey.until > survey.after else frozenset()
+        [(last, source)] = self.query(
+            f"select max(sequence_number), {self._SOURCE} from quorate_outbox where sequence_number > {survey.last}"
+        )
+        return SurveyResult(writers, last or 0, text(source))
 
-    def check_deletion(self) -> None:
-        """Fail now without the privilege to delete. Otherwise the same events would be sent again and again."""
-        self.execute("delete from quorate_outbox where false")
+    def delete(self, events: Sequence[Row]) -> None:
+        condition, *parameters = self._among(events)
+        self.execute(f"{self._DELETE} where {condition}", *parameters)
 
-    def _among(self, statement: str, events: Sequence[Event]) -> tuple[str, object, object]:
-        """Limit a statement to these events. The ids must match too, because a restored database reuses numbers."""
-        numbers, ids = [event.sequence_number for event in events], [event.id for event in events]
-        among = "= any(%s)" if self.dialect is POSTGRESQL else "in %s"
-        return f"{statement} where sequence_number {among} and id {among}", self._list(numbers), self._list(ids)
-
-    def _list(self, values: Sequence[object]) -> object:
-        """Return one parameter. psycopg takes longer to adapt a thousand values than the server takes to use them."""
-        return "{" + ",".join(map(str, values)) + "}" if self.dialect is POSTGRESQL else values
-
-    def refuse(self, event: Event, error: str) -> None:
-        sql = "update quorate_outbox set refused = true, error = %s where sequence_number = %s and id = %s"
-        self.execute(sql, error, event.sequence_number, event.id)
-
-    # ---- The lease
+    def record_error(self, events: Sequence[Row], error: str) -> None:
+        condition, *parameters = self._among(events)
+        self.execute(f"update quorate_outbox set error = %s where {condition}", error, *parameters)
 
     def take_lease(self, holder: str, seconds: float) -> bool:
         """Take or renew the lease, unless another relay holds it."""
@@ -240,44 +153,116 @@ class Table:
         insert = self.dialect.insert_new.format(f"quorate_outbox_lease values (1, %s, {end})")
         return bool(self.execute(update, holder, holder) or self.execute(insert, holder))
 
-    # ---- Notifications, which only PostgreSQL has. The trigger in ``dialects`` is the other half.
+    def release_lease(self, holder: str) -> None:
+        sql = f"update quorate_outbox_lease set holder = '', expires_at = {self.dialect.now} where holder = %s"
+        self.execute(sql, holder)
 
-    @property
-    def asleep(self) -> bool:
-        """True if each transaction that adds an event sends a notification."""
-        return self._asleep
 
-    @cached_property
-    def _owns_session(self) -> bool:
-        """False behind a pooler, which makes up the process id. A lock or LISTEN would stay in a shared session."""
-        sql = "select pg_backend_pid()"
-        return self.dialect is POSTGRESQL and self.query(sql) == [(self._connection.info.backend_pid,)]
+class _PostgresTable(Table):
+    INSERT_TIME = 0
+    _SOURCE = "concat(extract(epoch from pg_postmaster_start_time()), '/', pg_relation_filenode('quorate_outbox'))"
+    _DELETE = "delete from quorate_outbox"
 
-    def fall_asleep(self) -> bool:
-        """Request notifications. That fails while a transaction is open that has added an event without one."""
-        if self._owns_session:
-            if not self._listening:
-                self._connection.add_notify_handler(self._notify)
-                self.execute(f"listen {CHANNEL}")
-                self._listening = True
-            self._asleep = self.query(f"select pg_try_advisory_lock({_SLEEP_LOCK})")[0][0]
-        return self._asleep
+    def __init__(self, database: Database) -> None:
+        super().__init__(database)
+        wait = self._connection.wait
+        self._connection.wait = lambda steps, *rest, **named: wait(_with_deadline(steps), *rest, **named)
+        settings = [
+            # Serializable reads of the outbox would cause serialization failures in the application.
+            "transaction_isolation = 'read committed'",
+            # A policy that hides events, or keeps them from being deleted, becomes an error.
+            "row_security = off",
+            # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
+            f"tcp_user_timeout = {_SERVER_TIMEOUT // MILLISECOND}",
+            # A backend that waits for a lock does not notice that its client has left.
+            f"statement_timeout = {_SERVER_TIMEOUT // MILLISECOND}",
+            # An outbox grows and shrinks faster than its statistics change, so only the primary key is a safe plan.
+            "enable_sort = off",
+            "enable_seqscan = off",
+            "jit = off",
+        ]
+        self._preamble = "".join(f"set local {setting};" for setting in settings)
 
-    def stay_awake(self) -> None:
-        """Spare the application the notifications."""
-        if self._asleep:
-            self.query(f"select pg_advisory_unlock({_SLEEP_LOCK})")
-            self._asleep = False
+    def _run(self, sql: str, parameters: Sequence[object]) -> Any:
+        """Send the settings and the statement in one message, which is one transaction."""
+        from psycopg import ClientCursor
 
-    def _notify(self, _: object) -> None:
-        self._notified = True
+        cursor = ClientCursor(self._connection).execute(self._preamble + sql, parameters or None)
+        while cursor.nextset():
+            pass
+        return cursor
 
-    def wait(self, seconds: float, stop: int) -> None:
-        """Wait until a notification arrives, the descriptor ``stop`` is readable, or the time has passed."""
-        notified, self._notified = self._notified, False
-        if not notified:
-            with self._translating(), selectors.PollSelector() as selector:
-                selector.register(stop, selectors.EVENT_READ)
-                if self._listening:
-                    selector.register(self._connection.fileno(), selectors.EVENT_READ)
-                selector.select(seconds)
+    def _name_in(self, column: str, names: Sequence[str]) -> tuple[str, object]:
+        if len(names) == 1:
+            return f"{column} = %s", names[0]
+        # The subquery becomes a hash table. PostgreSQL 14 would search a list linearly.
+        return f"{column} in (select unnest(cast(%s as text[])))", list(names)
+
+    def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:
+        # psycopg takes longer to adapt a thousand values than the server takes to use them.
+        numbers, ids = ",".join(str(event.number) for event in events), ",".join(event.id for event in events)
+        return "sequence_number = any(%s) and id = any(%s)", f"{{{numbers}}}", f"{{{ids}}}"
+
+    def _writers(self, after: int, until: int) -> frozenset[str]:
+        """An insert locks the table before it takes a number, and until its transaction ends, even a prepared one."""
+        rows = self.query(
+            "select virtualtransaction from pg_locks where relation = cast('quorate_outbox' as regclass) "
+            "and database = (select oid from pg_database where datname = current_database()) "
+            "and mode = 'RowExclusiveLock'"
+        )
+        return frozenset(name for (name,) in rows)
+
+
+class _MysqlTable(Table):
+    INSERT_TIME = 5 * SECOND
+    _SOURCE = "concat_ws('/', @@hostname, @@port, @@server_id)"
+    # A scan of the table would wait for the rows of open transactions.
+    _DELETE = "delete quorate_outbox from quorate_outbox force index (primary)"
+
+    def _run(self, sql: str, parameters: Sequence[object]) -> Any:
+        cursor = self._connection.cursor()
+        cursor.execute(sql, parameters or None)
+        return cursor
+
+    def _name_in(self, column: str, names: Sequence[str]) -> tuple[str, object]:
+        # A comparison of texts would ignore trailing spaces.
+        return f"hex({column}) in %s", [name.encode(errors="surrogateescape").hex().upper() for name in names]
+
+    def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:
+        return "sequence_number in %s and id in %s", [one.number for one in events], [one.id for one in events]
+
+    def _writers(self, after: int, until: int) -> frozenset[str]:
+        """Compare the uncommitted rows with the committed ones, because the list of transactions needs a privilege."""
+        sql = (
+            "select count(*), bit_xor(sequence_number) from quorate_outbox "
+            f"where sequence_number > {after} and sequence_number <= {until}"
+        )
+        self.execute("set session transaction isolation level read uncommitted")
+        uncommitted = self.query(sql)
+        self.execute("set session transaction isolation level read committed")
+        return frozenset() if uncommitted == self.query(sql) else frozenset({"any"})
+
+
+def table_type(database: Database) -> type[Table]:
+    return _PostgresTable if database.dialect is POSTGRESQL else _MysqlTable
+
+
+def open_table(database: Database) -> Table:
+    """Connect. Raises DatabaseError."""
+    return table_type(database)(database)
+
+
+def text(value: Any, errors: str = "surrogateescape") -> Any:
+    """Decode a text column of MySQL. MariaDB's can hold surrogates, and the driver's error would stop all keys."""
+    return value.decode(errors=errors) if isinstance(value, bytes) else value
+
+
+def _with_deadline(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+    """Limit an operation of psycopg, which resumes it ten times a second. TCP cannot detect a frozen server."""
+    deadline, ready = time.monotonic() + TIMEOUT / SECOND, None
+    try:
+        while time.monotonic() < deadline:
+            ready = yield steps.send(ready)
+    except StopIteration as end:
+        return end.value
+    raise TimeoutError(f"no response within {TIMEOUT / SECOND:g} s")

@@ -1,6 +1,6 @@
 """``quorate outbox``: runs a relay, and shows and repairs an outbox's backlog.
 
-The exit status of ``status`` is 1 if Kafka has refused an event.
+The exit status of ``status`` is 1 if an event fails, or is older than ``--max-age``.
 """
 
 import argparse
@@ -10,10 +10,12 @@ import sys
 from quorate.cli import duration, logs, output
 from quorate.common import properties
 from quorate.common.address import is_host_port, split_host_port
+from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Relay, Status, ddl
+from quorate.outbox.backlog import MAX_AGE
 from quorate.outbox.dialects import DIALECTS
-from quorate.outbox.relay import TOPIC_PREFIX
+from quorate.outbox.relay import POLL_INTERVAL, TOPIC_PREFIX
 from quorate.runtime.disk.secret_files import hide_arguments
 
 
@@ -48,16 +50,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     relay.add_argument(
         "--poll-interval",
         metavar="DURATION",
-        default="0.5s",
-        help="the longest time between two queries of an empty outbox (default: %(default)s)",
+        default=f"{POLL_INTERVAL / SECOND:g}s",
+        help="the time between two queries of an idle outbox (default: %(default)s)",
     )
     relay.add_argument("--http", metavar="HOST:PORT", help="the address for /metrics and /health (default: none)")
     logs.add_argument(relay)
-    actions.add_parser("status", parents=[common], help="show the backlog, its age, and the events that Kafka refused")
-    for name, purpose in ("retry", "send refused events again"), ("discard", "delete refused events"):
-        action = actions.add_parser(name, parents=[common], help=f"{purpose}, and so unblock their keys")
-        action.add_argument("ids", metavar="ID", nargs="*", help="an event's id, as `status` shows it")
-        action.add_argument("--all", action="store_true", help="select all refused events")
+    status = actions.add_parser("status", parents=[common], help="show the backlog, its age, and the events that fail")
+    for action in relay, status:
+        action.add_argument(
+            "--max-age",
+            metavar="DURATION",
+            default=f"{MAX_AGE / SECOND:g}s",
+            help="the outbox is unhealthy while an event is older than this (default: %(default)s)",
+        )
+    discard = actions.add_parser("discard", parents=[common], help="delete failing events, and so unblock their keys")
+    discard.add_argument("ids", metavar="ID", nargs="+", help="an event's id, as `status` shows it")
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -69,21 +76,19 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("no database: give its URL with --database or in $DATABASE_URL")
     hide_arguments([arguments.database])
     backlog = Backlog(arguments.database)
+    if arguments.action == "discard":
+        count = backlog.discard(arguments.ids)
+        output.print_result(arguments, f"discarded {count} event{'' if count == 1 else 's'}", {"discarded": count})
+        return 0
+    max_age = duration.seconds("--max-age", arguments.max_age)
     if arguments.action == "relay":
-        return _relay(arguments, backlog)
-    if arguments.action == "status":
-        status = backlog.status()
-        _print_status(status, arguments.json)
-        return int(status.refused > 0)
-    if arguments.all == bool(arguments.ids):
-        raise UsageError(f"{arguments.action} needs either the ids of events or --all")
-    change, done = (backlog.retry, "retried") if arguments.action == "retry" else (backlog.discard, "discarded")
-    count = change(arguments.ids or None)
-    output.print_result(arguments, f"{done} {count} event{'' if count == 1 else 's'}", {done: count})
-    return 0
+        return _relay(arguments, backlog, max_age)
+    status = backlog.status()
+    _print_status(status, arguments.json)
+    return int(status.failing > 0 or status.age > max_age)
 
 
-def _relay(arguments: argparse.Namespace, backlog: Backlog) -> int:
+def _relay(arguments: argparse.Namespace, backlog: Backlog, max_age: float) -> int:
     if arguments.http is not None and not is_host_port(arguments.http):
         raise UsageError(f"--http {arguments.http!r} is not an address, expected HOST:PORT")
     settings = {"bootstrap.servers": os.environ.get("KAFKA_BOOTSTRAP_SERVERS", "")}
@@ -97,22 +102,21 @@ def _relay(arguments: argparse.Namespace, backlog: Backlog) -> int:
     logs.configure(arguments.log_level, None)
     from quorate.node import outbox
 
-    return outbox.run(relay, backlog, None if arguments.http is None else split_host_port(arguments.http))
+    return outbox.run(relay, backlog, max_age, None if arguments.http is None else split_host_port(arguments.http))
 
 
 def _print_status(status: Status, as_json: bool) -> None:
     if as_json:
-        output.print_json({**status._asdict(), "refused_events": [one._asdict() for one in status.refused_events]})
+        output.print_json({**status._asdict(), "failing_events": [one._asdict() for one in status.failing_events]})
         return
     age = f", the oldest for {status.age:.1f} s" if status.pending else ""
     output.print_text(
-        f"pending  {status.pending}{age}\nrefused  {status.refused}\nblocked  {status.blocked}\n"
-        f"relay    {status.relay or 'none is publishing'}\n"
+        f"pending  {status.pending}{age}\nfailing  {status.failing}\nrelay    {status.relay or 'none is publishing'}\n"
     )
-    if status.refused_events:
+    if status.failing_events:
         output.print_text("\n")
         output.print_table(
             ("id", "aggregate type", "aggregate id", "type", "bytes", "age", "error"),
-            [(*event[:5], f"{event.age:.0f} s", event.error) for event in status.refused_events],
+            [(*event[:5], f"{event.age:.0f} s", event.error) for event in status.failing_events],
         )
-        output.print_text("\nRemove the cause and run `quorate outbox retry ID`, or run `quorate outbox discard ID`.\n")
+        output.print_text("\nThe relay keeps trying. Remove the cause, or run `quorate outbox discard ID`.\n")

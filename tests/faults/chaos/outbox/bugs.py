@@ -3,40 +3,43 @@
 from collections.abc import Sequence
 from unittest.mock import patch
 
-from quorate.outbox import Inbox, Relay
+from quorate.outbox import Inbox
+from quorate.outbox.core.messages import Page, Read, Row, Series
 from quorate.outbox.publisher import Publisher
-from quorate.outbox.table import Event, Table
+from quorate.outbox.table import Table
 
-_oldest = Table.oldest
+_read, _send = Table.read, Publisher.send
 
 
 def cursor() -> None:
     """The relays share the last sequence number that they have published, and skip all events up to it."""
 
-    def oldest(table: Table, held: Sequence[Event]) -> list[Event]:
+    def read(table: Table, query: Read) -> Page:
         table.execute("delete from quorate_outbox where sequence_number <= (select max(number) from published)")
-        return _oldest(table, held)
+        return _read(table, query)
 
-    def delete(table: Table, events: Sequence[Event]) -> None:
-        if events:
-            table.execute("insert into published values (%s)", max(events).sequence_number)
+    def delete(table: Table, events: Sequence[Row]) -> None:
+        table.execute("insert into published values (%s)", max(events).number)
 
-    patch.multiple(Table, oldest=oldest, delete=delete).start()
+    patch.multiple(Table, read=read, delete=delete).start()
 
 
 def early_delete() -> None:
-    """The relay that has the lease deletes a batch before Kafka has acknowledged it."""
-    real = Relay._publish
+    """The relay deletes a batch before Kafka has acknowledged it."""
 
-    def publish(relay: Relay, table: Table, publisher: Publisher, events: Sequence[Event], seconds: float) -> None:
-        table.delete(events)
-        real(relay, table, publisher, events, seconds)
+    def read(table: Table, query: Read) -> Page:
+        if (page := _read(table, query)).events:
+            table.delete(page.events)
+        return page
 
-    patch.object(Relay, "_publish", publish).start()
+    patch.object(Table, "read", read).start()
 
 
 def newest_first() -> None:
-    patch.object(Table, "oldest", lambda table, held: _oldest(table, held)[::-1]).start()
+    def send(publisher: Publisher, batch: Sequence[Series]) -> None:
+        _send(publisher, [series._replace(events=series.events[::-1]) for series in batch])
+
+    patch.object(Publisher, "send", send).start()
 
 
 def no_inbox() -> None:

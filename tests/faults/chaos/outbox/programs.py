@@ -22,13 +22,12 @@ from uuid import uuid4
 
 import psycopg
 import pymysql
-from confluent_kafka import Consumer, KafkaException
 from tests.faults.chaos.outbox.bugs import BUGS
 
 from quorate import outbox
 from quorate.cli.main import main as quorate
+from quorate.outbox.core.messages import Series, SeriesOutcome
 from quorate.outbox.publisher import Publisher
-from quorate.outbox.table import Event
 
 ACCOUNTS = 20
 """The tellers use the accounts from 1 on. The test itself uses account 0."""
@@ -102,57 +101,40 @@ def relay(task: Task) -> None:
 
 
 def consumer(task: Task) -> None:
-    inbox = outbox.Inbox(GROUP)
-    kafka = Consumer(
-        {
-            "bootstrap.servers": task.kafka,
-            "group.id": GROUP,
-            "auto.offset.reset": "earliest",
-            "enable.auto.offset.store": False,
-            "auto.commit.interval.ms": 500,
-            "heartbeat.interval.ms": 300,
-            "session.timeout.ms": SESSION_TIMEOUT_MS,
-            "reconnect.backoff.max.ms": 500,
-        }
-    )
-    kafka.subscribe([TOPIC])
-    message: Any = None
+    def apply(connection: Any, event: outbox.Event) -> None:
+        sql(connection, "insert into statements (account, entry, amount) values (%s, %s, %s)", *event.json())
 
-    def apply(connection: Any) -> None:
-        nonlocal message
-        while message is None or message.error():
-            message = kafka.poll()
-        if inbox.record(connection, message):
-            entry = json.loads(message.value())
-            sql(connection, "insert into statements (account, entry, amount) values (%s, %s, %s)", *entry)
-        connection.commit()
-        with suppress(KafkaException):  # The partition may belong to the other consumer by now.
-            kafka.store_offsets(message)
-        message = None
-
-    with_database(task, apply)
+    settings = {
+        "bootstrap.servers": task.kafka,
+        "auto.commit.interval.ms": 500,
+        "heartbeat.interval.ms": 300,
+        "session.timeout.ms": SESSION_TIMEOUT_MS,
+        "reconnect.backoff.max.ms": 500,
+    }
+    # With one attempt, an outage that is mistaken for the handler's failure shows as a lost event.
+    outbox.Consumer(task.url, settings, group=GROUP, topics=[TOPIC], handler=apply, attempts=1, retry_pause=0.1).run()
 
 
 def set_traps(folder: Path) -> None:
     """Let the test freeze a relay at the two worst moments, which a signal from outside would rarely hit."""
-    real_send, real_flush = Publisher.send, Publisher.flush
+    real_send, real_poll = Publisher.send, Publisher.poll
 
     def freeze(trap: str) -> None:
         with suppress(FileNotFoundError):
             (folder / trap).rename(folder / str(os.getpid()))
             signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
 
-    def send(self: Publisher, events: Sequence[Event]) -> None:
-        if events:
+    def send(self: Publisher, batch: Sequence[Series]) -> None:
+        if batch:
             freeze(BEFORE_SENDING)
-        real_send(self, events)
+        real_send(self, batch)
 
-    def flush(self: Publisher, seconds: float) -> dict[Event, str]:
-        if results := real_flush(self, seconds):
+    def poll(self: Publisher) -> list[SeriesOutcome]:
+        if outcomes := real_poll(self):
             freeze(BEFORE_DELETING)
-        return results
+        return outcomes
 
-    patch.multiple(Publisher, send=send, flush=flush).start()
+    patch.multiple(Publisher, send=send, poll=poll).start()
 
 
 def crash(failure: threading.ExceptHookArgs) -> None:

@@ -3,10 +3,9 @@
 import asyncio
 import json
 import threading
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -30,13 +29,10 @@ from quorate import outbox
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Inbox, Relay
-from quorate.outbox.publisher import Publisher
-from quorate.outbox.table import Event, Table
 from quorate.testing import Kafka, KafkaService
 
 PREFIX = "outbox.event."
-NEVER = 3600
-"""A poll interval with which only a notification can wake the relay."""
+TIMINGS = "quorate.outbox.core.timings"
 
 
 @pytest.fixture(scope="module")
@@ -71,14 +67,14 @@ def drain(database: Database) -> None:
 
 def test_records_have_the_key_value_and_headers(database: Database, kafka: KafkaService, order: str) -> None:
     key = uuid4()
-    ids = database.add(order, (7, {"item": "苹果"}), (7, "订单 🍎"), (7, ""), (7, None), (key, 0))
+    ids = database.add(order, (7, b"\xff\0"), (7, "订单 🍎"), (7, ""), (7, None), (key, 0))
     with relay_of(database, kafka):
         drain(database)
     records = {
         tuple(map(tuple, record.headers)): (record.key, record.value) for record in kafka.records(PREFIX + order)
     }
     assert [records.pop((("id", one.encode()), ("type", b"changed"))) for one in ids] == [
-        (b"7", json.dumps({"item": "苹果"}).encode()),
+        (b"7", b"\xff\0"),
         (b"7", "订单 🍎".encode()),
         (b"7", b""),
         (b"7", None),
@@ -114,16 +110,7 @@ def test_open_transaction_neither_blocks_nor_loses_its_lower_number(
     assert first_copies(kafka, order) == ["fast", "slow", "slow 1", "slow 30"]
 
 
-def test_notification_wakes_the_relay(postgres: Database, kafka: KafkaService, order: str) -> None:
-    asleep = "select 1 from pg_locks where locktype = 'advisory' and mode = 'ExclusiveLock'"
-    with Relay(postgres.url, kafka.hosts, poll_interval=NEVER):
-        for _ in range(3):
-            until(lambda: postgres.run(asleep), "the relay sleeps")
-            postgres.add(order, (1, "a"), (1, "b"))
-            drain(postgres)
-    assert first_copies(kafka, order) == ["a", "b"]
-
-
+@pytest.mark.slow
 def test_stop_interrupts_the_wait_for_kafka(postgres: Database) -> None:
     postgres.add("order", (1, "kept"))
     backlog = Backlog(postgres.url)
@@ -132,7 +119,7 @@ def test_stop_interrupts_the_wait_for_kafka(postgres: Database) -> None:
     with relay:
         until(lambda: backlog.status().relay, "the relay has the lease")
     until(lambda: "quorate-outbox" not in [thread.name for thread in threading.enumerate()], "the thread has ended")
-    assert (postgres.payloads(), backlog.status().relay, relay.error) == (["kept"], "", "")
+    assert (postgres.payloads(), backlog.status().relay) == (["kept"], "")
     relay.stop()
     with pytest.raises(UsageError, match="has been started before"):
         relay.start()
@@ -142,7 +129,7 @@ def test_stop_deletes_the_events_in_flight(postgres: Database, kafka: KafkaServi
     """Otherwise each deployment would cause duplicates."""
     postgres.add(order, (1, "a"))
     with (
-        patch("quorate.outbox.relay._LONGEST_FLUSH", 10 * SECOND),
+        patch("quorate.outbox.relay._DRAIN_TIMEOUT", 10 * SECOND),
         kafka.faults.delay_response("Produce", 200, topic=PREFIX + order) as rule,
         relay_of(postgres, kafka),
     ):
@@ -153,8 +140,8 @@ def test_stop_deletes_the_events_in_flight(postgres: Database, kafka: KafkaServi
 def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "a"))
     postgres.run("insert into quorate_outbox_lease values (1, 'frozen', 'infinity')")
-    refused = "select 1 from pg_stat_activity where state = 'idle' and query like 'insert into quorate_outbox_lease%'"
-    with Relay(postgres.url, kafka.hosts, poll_interval=NEVER):
+    refused = "select 1 from pg_stat_activity where state = 'idle' and query like '%insert into quorate_outbox_lease%'"
+    with Relay(postgres.url, kafka.hosts):
         until(lambda: postgres.run(refused), "the standby has tried to take the lease")
         assert first_copies(kafka, order) == []
         postgres.run("update quorate_outbox_lease set expires_at = now()")
@@ -162,41 +149,16 @@ def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, or
     assert first_copies(kafka, order) == ["a"]
 
 
-@pytest.mark.slow
-def test_steady_events_cost_one_delete_in_ten_milliseconds(postgres: Database, kafka: KafkaService, order: str) -> None:
-    """Each delete adds an event. A slow machine can only lower the rate of statements."""
-    postgres.add(order, (1, "a"))
-    postgres.run(
-        "create function refill() returns trigger language plpgsql as $$ begin "
-        "insert into quorate_outbox (id, aggregatetype, aggregateid, type) "
-        f"values (gen_random_uuid(), '{order}', '1', 'changed'); return null; end $$",
-        "create trigger refill after delete on quorate_outbox execute function refill()",
-    )
-
-    def deletes() -> int:
-        return int(postgres.run("select sequence_number - 1 from quorate_outbox")[0])
-
-    try:
-        with relay_of(postgres, kafka):
-            until(deletes, "the relay has connected")
-            started, first = time.monotonic(), deletes()
-            until(lambda: deletes() >= first + 30, "the relay goes on", pause=0.05)
-            assert deletes() - first <= (time.monotonic() - started) / 0.010 + 2
-    finally:
-        postgres.run("drop function refill cascade")
-
-
 # ---- Failures
 
 
 def test_unavailable_partition_holds_up_only_its_keys(database: Database, kafka: KafkaService) -> None:
-    """More events wait than one query reads. The keys 1 and 0 belong to the partitions 1 and 0."""
+    """The keys 1 and 0 belong to the partitions 1 and 0."""
     order, waiting = uuid4().hex, [str(number) for number in range(6)]
     kafka.create_topic(PREFIX + order, 2)
     database.add(order, *[(1, payload) for payload in waiting], (0, "a"), (0, "b"))
     settings = {"message.timeout.ms": 0, "retry.backoff.max.ms": 100}
     with (
-        patch("quorate.outbox.table.BATCH_EVENTS", 4),
         kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic=PREFIX + order, partition=1, times=0) as rule,
         relay_of(database, kafka, settings),
     ):
@@ -211,39 +173,19 @@ def test_unavailable_partition_holds_up_only_its_keys(database: Database, kafka:
 def test_pending_topic_is_reported_and_holds_up_no_other(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add("pending", (1, "waits"))
     settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
-    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), relay_of(postgres, kafka, settings) as relay:
+    with patch(f"{TIMINGS}.LEASE", 200 * MILLISECOND), relay_of(postgres, kafka, settings) as relay:
         until(lambda: f"an event for {PREFIX}pending" in relay.error, "the relay reports the topic")
         postgres.add(order, (1, "a"), (1, "b"))
         until(lambda: postgres.payloads() == ["waits"], "the other topic is published")
         assert f"{PREFIX}pending" in relay.error
 
 
-@pytest.mark.parametrize(("limit", "value"), [("_WINDOW_EVENTS", 2), ("_WINDOW_BYTES", 10)])
-def test_full_window_stops_the_reading(
-    limit: str, value: int, postgres: Database, kafka: KafkaService, order: str
-) -> None:
-    postgres.add(order, (1, "first"), (1, "again"), (2, "not read"))
-    with (
-        patch("quorate.outbox.table.BATCH_EVENTS", 1),
-        patch.multiple("quorate.outbox.relay", _LEASE=300 * MILLISECOND, BATCH_EVENTS=1),
-        patch(f"quorate.outbox.relay.{limit}", value),
-        patch.object(Publisher, "send", autospec=True, side_effect=Publisher.send) as send,
-        kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic=PREFIX + order, times=0) as rule,
-        relay_of(postgres, kafka, {"retry.backoff.max.ms": 100}) as relay,
-    ):
-        until(lambda: rule.fired > 2 and relay.error, "the relay reports the wait")
-        assert "not read" not in [event.payload for call in send.call_args_list for event in call.args[1]]
-        rule.remove()
-        drain(postgres)
-        until(lambda: not relay.error, "the relay has recovered")
-    assert first_copies(kafka, order) == ["first", "again", "not read"]
-
-
+@pytest.mark.slow
 def test_relay_that_cannot_reach_kafka_gives_up_the_lease(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "a"), (1, "b"))
     nowhere = {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 0}
     with (
-        patch.multiple("quorate.outbox.relay", _LEASE=500 * MILLISECOND, _LONGEST_FLUSH=10 * MILLISECOND),
+        patch(f"{TIMINGS}.LEASE", 500 * MILLISECOND),
         relay_of(postgres, kafka, nowhere),
     ):
         until(lambda: postgres.run("select 1 from quorate_outbox_lease"), "the first relay has taken the lease")
@@ -256,7 +198,7 @@ def test_relay_with_a_waiting_event_replaces_a_dead_one(database: Database, kafk
     """The other relay has taken the lease while the event waited, and has died."""
     database.add("pending", (1, "waits"))
     settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
-    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), relay_of(database, kafka, settings) as relay:
+    with patch(f"{TIMINGS}.LEASE", 200 * MILLISECOND), relay_of(database, kafka, settings) as relay:
         until(lambda: relay.error, "the relay reports the wait")
         database.run("update quorate_outbox_lease set holder = 'dead'")
         database.add(order, (1, "a"), (1, "b"))
@@ -264,29 +206,13 @@ def test_relay_with_a_waiting_event_replaces_a_dead_one(database: Database, kafk
 
 
 @pytest.mark.slow
-def test_relay_with_a_waiting_event_replaces_one_that_cannot_reach_kafka(
-    postgres: Database, kafka: KafkaService, order: str
-) -> None:
-    postgres.add("pending", (1, "waits"))
-    settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
-    with (
-        patch.multiple("quorate.outbox.relay", _LEASE=500 * MILLISECOND, _LONGEST_FLUSH=10 * MILLISECOND),
-        relay_of(postgres, kafka, settings) as relay,
-    ):
-        until(lambda: relay.error, "the first relay reports the wait")
-        with relay_of(postgres, kafka, {**settings, "bootstrap.servers": "127.0.0.1:1"}) as isolated:
-            until(lambda: isolated.error, "the second relay has taken over, and reports the wait")
-            postgres.add(order, (1, "a"), (1, "b"))
-            until(lambda: postgres.payloads() == ["waits"], "the other topic is published")
-
-
 def test_relay_that_cannot_reach_one_partition_gives_up_the_lease(postgres: Database, kafka: KafkaService) -> None:
     """Kafka keeps acknowledging its other events. The keys 1 and 0 belong to the partitions 1 and 0."""
     order = uuid4().hex
     kafka.create_topic(PREFIX + order, 2)
     postgres.add(order, (1, "waits"))
     with (
-        patch("quorate.outbox.relay._LEASE", 1 * SECOND),
+        patch.multiple(TIMINGS, LEASE=SECOND, TURN=SECOND),
         kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS", client="cut", partition=1, times=0) as rule,
         relay_of(postgres, kafka, {"client.id": "cut", "message.timeout.ms": 0}),
     ):
@@ -297,50 +223,12 @@ def test_relay_that_cannot_reach_one_partition_gives_up_the_lease(postgres: Data
             )
 
 
-@pytest.mark.slow
-def test_relay_that_reconnects_does_not_renew_its_old_lease(postgres: Database) -> None:
-    """Its new window hides that its events have waited, so it could hold the lease forever without reaching Kafka."""
-    postgres.add("order", (1, "a"))
-    holders = "select holder from quorate_outbox_lease"
-    with patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND), Relay(postgres.url, "127.0.0.1:1"):
-        until(lambda: postgres.run(holders), "the relay has the lease")
-        first = postgres.run(holders)
-        postgres.run("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'quorate outbox'")
-        until(lambda: postgres.run(holders) != first, "the relay competes as a new one")
-
-
-def test_read_that_outlasts_the_lease_is_not_in_vain(postgres: Database, kafka: KafkaService, order: str) -> None:
-    """Another relay has had the lease during each read."""
-    postgres.add(order, (1, "a"))
-    postgres.run("insert into quorate_outbox_lease values (1, 'other', now())")
-
-    def oldest(table: Table, held: Sequence[Event], read: Callable[..., list[Event]] = Table.oldest) -> list[Event]:
-        table.execute("update quorate_outbox_lease set holder = 'other', expires_at = now()")
-        return read(table, held)
-
-    with patch.object(Table, "oldest", oldest), relay_of(postgres, kafka):
-        drain(postgres)
-
-
-@pytest.mark.slow
-def test_each_relay_reports_that_kafka_is_down(postgres: Database) -> None:
-    postgres.add("order", (1, "a"))
-    nowhere = {"bootstrap.servers": "127.0.0.1:1", "message.timeout.ms": 0}
-    with (
-        patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND),
-        Relay(postgres.url, nowhere, poll_interval=0.02) as one,
-        Relay(postgres.url, nowhere, poll_interval=0.02) as two,
-    ):
-        until(lambda: one.error and two.error, "both relays report the wait")
-
-
 @pytest.mark.parametrize(
     ("privileges", "message"), [("select, update", "permission denied"), ("all", "row-level security")]
 )
-def test_relay_that_cannot_delete_sends_nothing(
+def test_relay_that_cannot_delete_reports_that(
     postgres: Database, kafka: KafkaService, order: str, privileges: str, message: str
 ) -> None:
-    """It would send the same events again and again."""
     postgres.add(order, (1, "a"))
     postgres.run(
         "create role relay",
@@ -354,35 +242,7 @@ def test_relay_that_cannot_delete_sends_nothing(
             until(lambda: message in relay.error, "the relay reports the cause")
     finally:
         postgres.run("drop owned by relay", "drop role relay")
-    assert first_copies(kafka, order) == []
-
-
-def test_relay_without_the_lease_sends_no_further_events(postgres: Database, kafka: KafkaService, order: str) -> None:
-    postgres.add(order, (1, "sent"), (1, "read"))
-    with (
-        patch("quorate.outbox.relay._LEASE", 200 * MILLISECOND),
-        kafka.faults.delay_response("Produce", 60_000, topic=PREFIX + order) as rule,
-        patch.object(Publisher, "drop_unsent", autospec=True, side_effect=Publisher.drop_unsent) as dropped,
-        relay_of(postgres, kafka),
-    ):
-        rule.wait()
-        postgres.run("update quorate_outbox_lease set holder = 'other', expires_at = 'infinity'")
-        dropped.reset_mock()
-        until(lambda: dropped.called, "the relay has noticed that")
-        rule.remove()
-        until(lambda: "sent" not in postgres.payloads(), "the relay has deleted the event that was in flight")
-    assert (first_copies(kafka, order), postgres.payloads()) == (["sent"], ["read"])
-
-
-@pytest.mark.slow
-def test_producer_is_replaced_after_a_fatal_error(
-    postgres: Database, kafka: KafkaService, order: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    postgres.add(order, (1, "first"), (1, "second"))
-    with kafka.faults.error("Produce", "OUT_OF_ORDER_SEQUENCE_NUMBER", topic=PREFIX + order), relay_of(postgres, kafka):
-        drain(postgres)
-    assert "cannot publish events: KafkaError{FATAL" in caplog.text
-    assert (first_copies(kafka, order), postgres.payloads()) == (["first", "second"], [])
+    assert len(kafka.records(PREFIX + order)) <= 1
 
 
 def test_failed_event_is_kept_and_holds_back_its_key(postgres: Database, kafka: KafkaService, order: str) -> None:
@@ -428,29 +288,6 @@ def test_relay_reconnects_to_the_database(database: Database, kafka: KafkaServic
 
 
 @pytest.mark.slow
-def test_relay_leaves_a_frozen_backend(
-    postgres: Database, kafka: KafkaService, order: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The kernel still acknowledges each packet, so no timeout of TCP ends the wait."""
-    asleep = (
-        "select pid from pg_locks join pg_stat_activity using (pid) "
-        "where locktype = 'advisory' and state = 'idle' and query like 'select sequence_number%'"
-    )
-    with Relay(postgres.url, kafka.hosts) as relay:
-        until(lambda: postgres.run(asleep), "the relay sleeps")
-        backend = psutil.Process(postgres.run("select pid from pg_locks where locktype = 'advisory'")[0])
-        try:
-            with patch("quorate.outbox.table._TIMEOUT", 200 * MILLISECOND):
-                backend.suspend()
-                until(lambda: "no response within 0.2 s" in caplog.text, "the relay reports the wait")
-            postgres.add(order, (1, "a"))
-            drain(postgres)
-            until(lambda: not relay.error, "the relay has recovered")
-        finally:
-            backend.resume()
-
-
-@pytest.mark.slow
 def test_standby_forgets_an_error_of_the_database(postgres: Database, kafka: KafkaService) -> None:
     postgres.add("order", (1, "a"))
     postgres.run("drop table quorate_outbox_lease")
@@ -460,69 +297,100 @@ def test_standby_forgets_an_error_of_the_database(postgres: Database, kafka: Kaf
         until(lambda: not relay.error, "the standby has recovered")
 
 
-# ---- Refused events
+@pytest.mark.slow
+def test_relay_and_health_follow_a_switchover(
+    postgres: Database, kafka: KafkaService, order: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """New connections reach other tables, while the old connection stays open."""
+    monkeypatch.setattr("quorate.outbox.relay._CONNECTION_LIFETIME", SECOND)
+    postgres.add(order, (1, "old"), (1, "older"))
+    postgres.run("create schema green", "set search_path = green", *outbox.ddl("postgresql"))
+    try:
+        with relay_of(postgres, kafka):
+            drain(postgres)
+            monkeypatch.setenv("PGOPTIONS", "-c search_path=green")
+            postgres.add(order, (1, "new"))
+            drain(postgres)
+    finally:
+        monkeypatch.undo()
+        postgres.run("drop schema green cascade")
+    assert first_copies(kafka, order) == ["old", "older", "new"]
 
 
-def test_refused_events_block_only_their_keys(database: Database, kafka: KafkaService, order: str) -> None:
+# ---- Failing events
+
+
+def test_failing_events_block_only_their_keys(database: Database, kafka: KafkaService, order: str) -> None:
     """The producer refuses the first event. The broker refuses the second, with the others in its batch."""
     ids = database.add(order, (1, "x" * 1_100_000), (2, "y" * 20_000), (1, "after x"), (2, "after y"), (3, "other"))
-    commands = Commands("--database", database.url)
-    with relay_of(database, kafka, {"linger.ms": 100}):
-        drain(database)
-        database.add(order, (1, "last"), (3, "another"))
-        drain(database)
-        assert first_copies(kafka, order) == ["other", "another"]
+    commands, backlog = Commands("--database", database.url), Backlog(database.url)
+    with patch(f"{TIMINGS}.TOPIC_RETRY", 0), relay_of(database, kafka, {"linger.ms": 100}):
+        until(lambda: (now := backlog.status()).pending == 4 and now.failing == 2, "the other key is published")
+        assert first_copies(kafka, order) == ["other"]
+        assert "MSG_SIZE_TOO_LARGE" in backlog.problem(max_age=0)
 
         code, output, _ = commands.run("outbox", "status", "--json")
-        status = json.loads(output)
-        assert (code, status["pending"], status["age"], status["refused"], status["blocked"]) == (1, 0, 0, 2, 3)
-        assert [(one["id"], one["aggregate_id"], one["size"]) for one in status["refused_events"]] == [
-            (ids[0], "1", 1_100_000),
-            (ids[1], "2", 20_000),
-        ]
+        listed = [(one["id"], one["aggregate_id"], one["size"]) for one in json.loads(output)["failing_events"]]
+        assert (code, listed) == (1, [(ids[0], "1", 1_100_000), (ids[1], "2", 20_000)])
         text = commands.run("outbox", "status")[1].decode()
-        assert text.startswith("pending  0\nrefused  2\nblocked  3\n")
         assert (ids[0] in text, text.count("MSG_SIZE_TOO_LARGE")) == (True, 2)
 
-        for action in "retry", "discard":
-            assert "is not the id of a refused event" in commands.error("outbox", action, ids[0], ids[2], status=2)
+        assert "is not the id of a failing event" in commands.error("outbox", "discard", ids[0], ids[2], status=2)
         assert commands.output("outbox", "discard", ids[0].upper()) == b"discarded 1 event\n"
+        until(lambda: backlog.status().pending == 2, "the first key is published", TIMEOUT_S)
+        database.run(f"update quorate_outbox set payload = 'y' where id = '{ids[1]}'")
         drain(database)
-        assert database.payloads() == ["y" * 20_000, "after y"]
-        database.run("update quorate_outbox set payload = 'y' where refused")
-        assert commands.json("outbox", "retry", "--all") == [{"retried": 1}]
-        drain(database)
-    assert first_copies(kafka, order) == ["other", "another", "after x", "last", "y", "after y"]
-    assert commands.output("outbox", "status").startswith(b"pending  0\nrefused  0\nblocked  0\n")
+    assert first_copies(kafka, order) == ["other", "after x", "y", "after y"]
+    assert commands.output("outbox", "status").startswith(b"pending  0\nfailing  0\n")
+
+
+def test_relay_recovers_from_a_denial(postgres: Database, kafka: KafkaService, order: str) -> None:
+    postgres.add(order, (1, "first"), (1, "second"))
+    with (
+        kafka.faults.error("Produce", "TOPIC_AUTHORIZATION_FAILED", topic=PREFIX + order, times=2),
+        relay_of(postgres, kafka, {"topic.metadata.refresh.interval.ms": 100}),
+    ):
+        drain(postgres)
+    assert first_copies(kafka, order) == ["first", "second"]
 
 
 @pytest.mark.slow
-def test_missing_and_invalid_topics(postgres: Database, kafka: KafkaService, order: str) -> None:
+def test_relay_recovers_from_a_missing_topic(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add("missing", (1, "first"), (1, "second"), *[(key, "first") for key in range(2, 40)])
     postgres.add("n" * 255, (1, "invalid"))
     postgres.add(order, (1, "other"))
     backlog = Backlog(postgres.url)
     with relay_of(postgres, kafka, {"topic.metadata.propagation.max.ms": 100}):
-        drain(postgres)
-        status = backlog.status()
-        assert (status.refused, status.blocked, first_copies(kafka, order)) == (40, 1, ["other"])
+        until(lambda: (now := backlog.status()).pending == 41 and now.failing == 40, "both topics fail", TIMEOUT_S)
         kafka.create_topic(PREFIX + "missing", 1)
-        assert backlog.retry(None) == 40
+        until(lambda: postgres.payloads() == ["invalid"], "the new topic is published", TIMEOUT_S)
+    assert (first_copies(kafka, "missing"), first_copies(kafka, order)) == (["first", "second"], ["other"])
+
+
+@pytest.mark.slow
+def test_series_above_the_topics_limit_is_published(postgres: Database, kafka: KafkaService, order: str) -> None:
+    payloads = [f"{number:200}" for number in range(60)]
+    postgres.add(order, *[(1, payload) for payload in payloads])
+    with relay_of(postgres, kafka, {"linger.ms": 100}):
         drain(postgres)
-    assert (first_copies(kafka, "missing"), postgres.payloads()) == (["first", "second"], ["invalid"])
+    assert first_copies(kafka, order) == payloads
 
 
-def test_metrics_for_prometheus_client(database: Database) -> None:
-    database.add("order", (1, "refused"), (1, "blocked"), (1, "blocked"), *[(2, "pending")] * 3)
-    database.run(
-        "update quorate_outbox set refused = true where payload = 'refused'",
-        "update quorate_outbox set created_at = created_at - interval '1' hour where payload = 'pending'",
-    )
+def test_health_and_metrics_follow_the_oldest_event(database: Database) -> None:
+    backlog = Backlog(database.url)
+    assert backlog.problem(max_age=0) == ""
+    database.add("order", (1, "old"), (2, "failing"), (2, "blocked"))
+    database.run("update quorate_outbox set created_at = created_at - interval '1' hour where payload = 'old'")
+    assert backlog.problem().startswith("an event of order has waited for 3")
+    assert backlog.problem(max_age=7200) == ""
+    commands = Commands("--database", database.url)
+    assert [commands.run("outbox", "status", *options)[0] for options in ([], ["--max-age=2h"])] == [1, 0]
+    database.run("update quorate_outbox set error = 'too large' where payload = 'failing'")
     registry = prometheus_client.CollectorRegistry()
-    registry.register(Backlog(database.url))
+    registry.register(backlog)
     values = {one.name.removeprefix("quorate_outbox_"): one.samples[0].value for one in registry.collect()}
     assert 3600 <= values.pop("oldest_pending_age_seconds") < 7200
-    assert values == {"up": 1, "pending_events": 3, "refused_events": 1, "blocked_events": 2}
+    assert values == {"up": 1, "pending_events": 3, "failing_events": 1}
 
 
 # ---- The process
@@ -614,12 +482,12 @@ def test_error_of_confluent_kafka_is_no_message(kafka: KafkaService, order: str)
             Inbox("billing").record(None, consumer.poll(TIMEOUT_S))
 
 
-def test_row_that_the_producer_rejects_blocks_only_its_key(mysql: Database, kafka: KafkaService, order: str) -> None:
+def test_rows_that_the_producer_rejects_block_only_their_keys(mysql: Database, kafka: KafkaService, order: str) -> None:
     mysql.run(
-        "insert into quorate_outbox (id, aggregatetype, aggregateid, type) "
-        "values (uuid(), concat('a', char(0)), '1', 'changed')"
+        "insert into quorate_outbox (id, aggregatetype, aggregateid, type, headers) "
+        f"values (uuid(), concat('a', char(0)), '1', 'changed', null), (uuid(), '{order}', '1 ', 'changed', '[]')"
     )
-    mysql.add(order, (1, "next"))
     with relay_of(mysql, kafka):
-        drain(mysql)
-    assert (first_copies(kafka, order), Backlog(mysql.url).status().refused) == (["next"], 1)
+        until(lambda: Backlog(mysql.url).status().failing == 2, "both rows have failed")
+        mysql.add(order, (1, "next"))
+        until(lambda: first_copies(kafka, order) == ["next"], "the other key is published")

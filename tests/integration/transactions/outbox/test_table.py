@@ -1,25 +1,27 @@
 """The relay's statements, one step at a time. ``test_relay`` has the whole relay."""
 
-import select
-import socket
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from unittest.mock import patch
 
+import psutil
 import pytest
 from tests.support.bank import until
-from tests.support.commands import TIMEOUT_S
 from tests.support.outboxes import Database
 
 from quorate import outbox
 from quorate.common.time_units import MILLISECOND
-from quorate.outbox.table import Table, parse_url
+from quorate.outbox.core.messages import Read, Survey
+from quorate.outbox.database import parse_database
+from quorate.outbox.table import Table, open_table
+
+ALL = Read((), (), 0, None, 500, 0)
 
 
 @contextmanager
 def table_of(database: Database) -> Iterator[Table]:
-    with closing(Table(parse_url(database.url))) as table:
+    with closing(open_table(parse_database(database.url))) as table:
         yield table
 
 
@@ -35,18 +37,18 @@ def test_reused_sequence_number_is_another_event(database: Database) -> None:
     """A database that is restored, or a replica that is promoted, assigns the lost numbers again."""
     database.add("order", (1, "new"))
     with table_of(database) as table:
-        (event,) = table.oldest()
+        (event,) = table.read(ALL).events
         lost = event._replace(id="00000000-0000-0000-0000-000000000000")
-        table.refuse(lost, "too large")
+        table.record_error([lost], "too large")
         table.delete([lost])
-        assert (table.oldest([lost]), table.oldest([event])) == ([event], [])
+        assert table.read(ALL).events == [event]
 
 
 def test_batch_has_a_limited_size_and_takes_two_queries(database: Database) -> None:
-    payloads = ["small", None, *[letter * (3 << 20) for letter in "abcd"]]
+    payloads = [b"small", None, *[bytes([letter]) * (1 << 20) for letter in b"abcd"]]
     database.add("order", *enumerate(payloads))
     with table_of(database) as table, patch.object(table, "query", wraps=table.query) as query:
-        assert [event.payload for event in table.oldest()] == payloads[:5]
+        assert [event.payload for event in table.read(ALL).events] == payloads[:5]
     assert query.call_count == 2
 
 
@@ -63,17 +65,17 @@ def test_relay_does_not_fail_a_serializable_transaction(postgres: Database, monk
     with table_of(postgres) as table, postgres.connect() as connection:
         connection.execute("select * from quorate_inbox")
         postgres.run("insert into quorate_inbox values ('billing', 'a')")
-        assert table.oldest() == []
+        assert table.read(ALL).events == []
         outbox.add(connection, "order", 1, "created", None)
         connection.commit()
 
 
 def test_events_are_text_in_any_encoding(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """With SQL_ASCII, which initdb chooses in the C locale, psycopg returns bytes."""
-    postgres.add("order", (1, "订单"))
+    postgres.add("order", ("订单", None))
     monkeypatch.setenv("PGCLIENTENCODING", "SQL_ASCII")
     with table_of(postgres) as table:
-        assert [event[2:6] for event in table.oldest()] == [("order", "1", "changed", "订单")]
+        assert [event.key for event in table.read(ALL).events] == [("order", "订单")]
 
 
 def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
@@ -83,12 +85,13 @@ def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
     data = "eda080" if mysql.dialect == "mariadb" else replaced.encode().hex()
     mysql.run(
         "insert into quorate_outbox (id, aggregatetype, aggregateid, type, payload) "
-        f"values ('{event_id}', 'order', '1', 'changed', x'{data}')"
+        f"values ('{event_id}', 'order', x'{data}', 'changed', null)"
     )
     with table_of(mysql) as table:
-        (event,) = table.oldest()
-        table.refuse(event, "too large")
-    assert event.payload == replaced
+        (event,) = table.read(ALL).events
+        table.record_error([event], "too large")
+        assert not table.read(ALL._replace(path=event.key[:1], excluded=event.key[1:])).events
+    assert outbox.Backlog(mysql.url).status().failing_events[0].aggregate_id == replaced
     assert outbox.Backlog(mysql.url).discard([event_id]) == 1
 
 
@@ -98,8 +101,8 @@ def test_session_ends_if_the_relay_stops_reading(postgres: Database, monkeypatch
     monkeypatch.setattr("quorate.outbox.table._SERVER_TIMEOUT", 500 * MILLISECOND)
     with table_of(postgres) as table:
         session = f"select 1 from pg_stat_activity where pid = {table._connection.info.backend_pid}"
-        table.execute("set statement_timeout = 0")
-        table._connection.pgconn.send_query(b"select repeat('x', 10000) from generate_series(1, 10000)")
+        sql = "set local statement_timeout = 0; select repeat('x', 10000) from generate_series(1, 10000)"
+        table._connection.pgconn.send_query((vars(table)["_preamble"] + sql).encode())
         until(lambda: not postgres.run(session), "the server has ended the session", pause=0.1)
 
 
@@ -109,32 +112,80 @@ def test_server_ends_a_statement_that_waits_for_a_lock(postgres: Database, monke
     with postgres.connect() as migration:
         migration.execute("lock table quorate_outbox")
         with table_of(postgres) as table, pytest.raises(outbox.DatabaseError, match="statement timeout"):
-            table.oldest()
+            table.read(ALL)
 
 
-def test_relay_cannot_sleep_while_a_silent_transaction_is_open(postgres: Database) -> None:
-    with table_of(postgres) as table, postgres.connect() as connection:
-        outbox.add(connection, "order", 1, "created", None)
-        assert not table.fall_asleep()
+def test_wait_for_a_frozen_backend_ends(postgres: Database) -> None:
+    """The kernel still acknowledges each packet, so no timeout of TCP ends the wait."""
+    with table_of(postgres) as table, patch("quorate.outbox.table.TIMEOUT", 200 * MILLISECOND):
+        backend = psutil.Process(table._connection.info.backend_pid)
+        backend.suspend()
+        try:
+            with pytest.raises(outbox.DatabaseError, match="no response within"):
+                table.read(ALL)
+        finally:
+            backend.resume()
 
 
-def test_transactions_notify_only_while_a_relay_sleeps(postgres: Database) -> None:
-    with table_of(postgres) as table, postgres.connect() as listener:
-        listener.execute("listen quorate_outbox")
-        listener.commit()
-        for change in table.fall_asleep, table.stay_awake:
-            change()
-            postgres.add("order", (1, None))
-            postgres.run("notify quorate_outbox, 'marker'")
-        received = [one.payload for one in listener.notifies(timeout=TIMEOUT_S, stop_after=3)]
-        assert received == ["", "marker", "marker"]
+def test_read_selects_exactly_its_lane(database: Database) -> None:
+    names = ["a", "a ", "A", "%s'\\,", "NULL"]
+    database.add("order", *[(name, None) for name in names])
+    database.add("other", ("b", None))
+    with table_of(database) as table:
+
+        def keys(read: Read) -> list[str]:
+            return [event.key[1] for event in table.read(read).events]
+
+        for name in names:
+            assert keys(ALL._replace(path=("order", name))) == [name]
+            assert keys(ALL._replace(path=("order",), excluded=[one for one in names if one != name])) == [name]
+        assert keys(ALL._replace(after=1, until=3)) == names[1:3]
+        with patch("quorate.outbox.table._SCAN_MAX", 1):
+            for horizon in 0, 3, 6, 100:
+                assert keys(ALL._replace(excluded=["order"], horizon=horizon)) == ["b"]
+                assert keys(ALL._replace(path=("none",), horizon=horizon)) == []
 
 
-def test_notification_that_arrives_with_a_response_is_not_lost(postgres: Database) -> None:
-    stop, signal = socket.socketpair()
-    with stop, signal, table_of(postgres) as table:
-        assert table.fall_asleep()
-        postgres.add("order", (1, None))
-        assert select.select([table._connection], [], [], TIMEOUT_S)[0]
-        table.query("select 1")
-        table.wait(3600, stop.fileno())
+def test_survey_lists_a_writer_until_it_ends_and_no_reader(database: Database) -> None:
+    with table_of(database) as table, database.connect() as writer, database.connect() as reader:
+        reader.cursor().execute("select * from quorate_outbox")
+        outbox.add(writer, "order", 1, "created", None)
+        database.add("order", (1, None))
+        first = table.survey(Survey(0, 2, 0))
+        assert (len(first.writers), first.last, first.source) == (1, 2, table.read(ALL).source)
+        assert [event.number for event in table.read(ALL).events] == [2]
+        writer.commit()
+        assert not table.survey(Survey(0, 2, 2)).writers
+
+
+def test_writer_keeps_its_name_when_it_is_prepared(postgres: Database) -> None:
+    with table_of(postgres) as table, postgres.connect() as writer:
+        writer.tpc_begin("outbox")
+        outbox.add(writer, "order", 1, "created", None)
+        before = table.survey(Survey(0, 2, 2)).writers
+        writer.tpc_prepare()
+        after = table.survey(Survey(0, 2, 2)).writers
+        writer.tpc_commit()
+    assert before == after != frozenset()
+
+
+@pytest.mark.slow
+def test_postgresql_reads_a_batch_without_scanning_the_backlog(postgres: Database) -> None:
+    """An outbox grows and shrinks faster than its statistics change."""
+    insert = (
+        "insert into quorate_outbox (id, aggregatetype, aggregateid, type) "
+        "select gen_random_uuid(), '{}', n, 'created' from generate_series(1, {}) n"
+    ).format
+    postgres.run(
+        "alter table quorate_outbox set (autovacuum_enabled = false)",
+        insert("old", 1000),
+        "analyze quorate_outbox",
+        insert("order", 10_000),
+    )
+    with table_of(postgres) as table:
+        table.execute("begin")
+        assert table.read(ALL._replace(path=("order",), excluded=["1", "2"])).more
+        [(rows,)] = table.query(
+            "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = 'quorate_outbox'::regclass"
+        )
+    assert rows < 2000

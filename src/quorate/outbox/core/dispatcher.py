@@ -1,0 +1,176 @@
+"""The relay's state machine (decision 53).
+
+Three rules give all guarantees, however many relays run and whenever one of them stops or wakes up:
+
+1. An event is deleted only after Kafka has acknowledged it.
+2. A series starts with the first event of its key that is in the table, and leaves none out.
+3. Kafka stores an event of a series only after all earlier ones. The driver ensures that.
+
+So no event is lost, and the first copies of a key's events are in order.
+
+The driver calls ``next_command``, carries the command out, and reports its result before it calls that again.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from quorate.outbox.core import timings
+from quorate.outbox.core.horizon import Horizon
+from quorate.outbox.core.lanes import Lane, Lanes, Limits
+from quorate.outbox.core.lease import Lease
+from quorate.outbox.core.messages import (
+    Command,
+    Delete,
+    Page,
+    Read,
+    RecordError,
+    Row,
+    Series,
+    SeriesOutcome,
+    SurveyResult,
+    TakeLease,
+    Wait,
+)
+
+_RETRIES_PER_ROUND: Final = 50
+"""Thousands of retries must not delay the other lanes."""
+
+
+class Dispatcher:
+    """Decides what one relay does next. Times are nanoseconds of a monotonic clock.
+
+    Args:
+        limits: The shares of keys and topics.
+        poll_interval: The pause between two queries of an idle outbox.
+        insert_time: As for ``Horizon``.
+    """
+
+    def __init__(self, limits: Limits, poll_interval: int, insert_time: int) -> None:
+        self._insert_time = insert_time
+        self._lanes = Lanes(limits, poll_interval)
+        self._horizon = Horizon(insert_time)
+        self._lease = Lease()
+        self._source: str | None = None
+        self._acknowledged: list[Row] = []
+        self._new_errors: dict[str, list[Row]] = {}
+        self._round: deque[Lane] = deque()
+        """The lanes that were due after the last wait. Each reads once before the next wait."""
+        self._lease_due, self._survey_due = True, False
+        self._read_began = 0
+        self._stopping = False
+
+    @property
+    def finished(self) -> bool:
+        """True if no event is in flight, or waits for its deletion."""
+        return not (self._lanes.bytes_in_flight or self._acknowledged)
+
+    def stop(self) -> None:
+        """Send no further series."""
+        self._stopping = True
+
+    def problems(self, now: int) -> dict[str, str]:
+        """Return the reason for each topic that has a failing key, or one that has been slow for a lease's time."""
+        found: dict[str, str] = {}
+        for lane in self._lanes if self._lease.may_publish else ():
+            if lane.failure:
+                found.setdefault(lane.path[0], lane.failure.text)
+            elif lane.stuck_since is not None and now >= lane.stuck_since + timings.LEASE:
+                found.setdefault(lane.path[0], "no response yet")
+        return found
+
+    def next_command(self, now: int) -> Command:
+        """Return the next command. One that has failed comes again, unless it only informs the operator.
+
+        So a relay that cannot read or delete neither repeats its events, nor keeps the lease.
+        """
+        if self._acknowledged:
+            return Delete(self._acknowledged)
+        if self._new_errors:
+            error, events = self._new_errors.popitem()
+            return RecordError(events, error)
+        if self._stopping:
+            return Wait(now + timings.SHORTEST_POLL)
+        if self._lease_due:
+            stuck = [lane.stuck_since for lane in self._lanes if lane.stuck_since is not None]
+            return self._lease.request(min(stuck, default=None), now)
+        if not self._lease.may_publish:
+            return Wait(self._lease.renew_at)
+        while self._round:
+            if self._is_due(lane := self._round[0], now):
+                self._read_began = now
+                return self._lanes.read(lane, self._horizon.number, now)
+            self._round.popleft()
+        if self._survey_due:
+            return self._horizon.survey()
+        return Wait(self._wake_at())
+
+    def _is_due(self, lane: Lane, now: int) -> bool:
+        due_at = self._lanes.due_at(lane)
+        return due_at is not None and due_at <= now
+
+    def _wake_at(self) -> int:
+        times = [self._lease.renew_at, self._horizon.survey_at]
+        for lane in self._lanes:
+            if (due_at := self._lanes.due_at(lane)) is not None:
+                times.append(due_at)
+            elif lane.in_flight and lane.stuck_since is None:
+                times.append(lane.sent_at + timings.SLOW)
+        return min(times)
+
+    # ---- Results
+
+    def on_waited(self, outcomes: Iterable[SeriesOutcome], now: int) -> None:
+        for outcome in outcomes:
+            events, acknowledged, failure = outcome
+            if acknowledged:
+                self._acknowledged += events[:acknowledged]
+                self._lease.on_progress(now)
+            if failure and failure.text != events[acknowledged].error:
+                self._new_errors.setdefault(failure.text, []).append(events[acknowledged])
+            self._lanes.on_outcome(outcome, now)
+        self._lanes.separate_slow_keys(now)
+        due = [lane for lane in self._lanes if self._is_due(lane, now)]
+        due.sort(key=lambda lane: lane.read_at)
+        # A key that has just begun to fail does not wait behind those that always do.
+        retries = sorted((lane for lane in due if lane.failure), key=lambda lane: lane.failures)
+        self._round = deque(retries[:_RETRIES_PER_ROUND] + [lane for lane in due if not lane.failure])
+        self._lease_due, self._survey_due = now >= self._lease.renew_at, now >= self._horizon.survey_at
+
+    def on_page(self, read: Read, page: Page, now: int) -> list[Series]:
+        """Return the series to send."""
+        self._round.popleft()
+        if page.events:
+            below_floor = page.events[0].number <= self._lanes.find(read.path).floor
+            if below_floor or page.source != self._source:
+                self._forget_positions(page.source)
+                if read.after:
+                    return []
+                read = read._replace(horizon=0)
+            self._horizon.saw(page.events[-1].number)
+        return self._lanes.on_page(read, page, now - self._read_began, now)
+
+    def on_survey(self, result: SurveyResult, now: int) -> None:
+        self._survey_due = False
+        if result.source == self._source:
+            self._horizon.on_survey(result, now)
+        else:
+            self._forget_positions(result.source)
+
+    def on_lease(self, request: TakeLease, granted: bool, now: int) -> None:
+        self._lease_due = False
+        self._lease.on_response(request, granted, now)
+
+    def on_deleted(self) -> None:
+        self._acknowledged = []
+
+    def on_database_error(self) -> None:
+        """Report that a command has failed, perhaps after its effect. The next connection may reach another server."""
+        self._forget_positions(None)
+
+    def _forget_positions(self, source: str | None) -> None:
+        """Read from the start again. A database that was restored, or has failed over, reuses numbers."""
+        self._source = source
+        self._horizon = Horizon(self._insert_time)
+        for lane in self._lanes:
+            lane.floor = 0

@@ -1,0 +1,44 @@
+"""Finds the sequence numbers that no transaction can commit any more.
+
+Numbers are assigned in ascending order, but commit in any order. Once a number has been seen, only the transactions
+that are then open can commit a lower one. When those have ended, the numbers up to it are final.
+
+A transaction that only reads, such as a dump, does not hold the horizon back.
+"""
+
+from quorate.outbox.core import timings
+from quorate.outbox.core.messages import Survey, SurveyResult
+
+
+class Horizon:
+    """The highest final number.
+
+    Args:
+        insert_time: The longest time for which a transaction can have a number before a survey lists it.
+    """
+
+    def __init__(self, insert_time: int) -> None:
+        self.number = 0
+        self.survey_at = 0
+        self._insert_time = insert_time
+        self._last = 0
+        self._candidate = 0
+        """The next horizon. It was seen before ``_writers`` were listed."""
+        self._writers: frozenset[str] | None = None
+        """The transactions that must end first. None until they have been listed."""
+
+    def saw(self, number: int) -> None:
+        self._last = max(self._last, number)
+
+    def survey(self) -> Survey:
+        return Survey(self.number, self._candidate, self._last)
+
+    def on_survey(self, result: SurveyResult, now: int) -> None:
+        self.saw(result.last)
+        self.survey_at = now + timings.SURVEY
+        self._writers = result.writers if self._writers is None else self._writers & result.writers
+        if self._writers:
+            return
+        self.number, self._candidate, self._writers = self._candidate, self._last, None
+        if self._candidate > self.number:
+            self.survey_at += self._insert_time

@@ -1,0 +1,240 @@
+"""Divides the outbox into lanes, so that no key or topic holds up the others.
+
+At first, all events are in the main lane. **A topic or key that is busy, is slow or fails gets a lane of its own.** So
+the lanes form a tree: the main lane, topics, and their keys. Each event belongs to the deepest lane that matches it. A
+lane has at most one batch in flight, which is its share. A key that fails tries its first event again after a growing
+pause. Its other events stay in the database. A lane that is no longer needed merges into its parent.
+
+Invariant: no event of a lane has, or will ever have, a number up to the lane's floor. A query starts there, so it reads
+neither the deleted rows that an old snapshot keeps, nor the backlog of other lanes, a second time.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorate.outbox.core import timings
+from quorate.outbox.core.messages import Failure, Key, Page, Read, Route, Row, Series, SeriesOutcome
+
+_EVENT_OVERHEAD: Final = 1000
+"""About the bytes that an event in flight takes, besides its payload."""
+_BUSY_PART: Final = 10
+"""A topic or key is busy if it has a tenth of the events in a backlog."""
+_REST_FACTOR: Final = 4
+_IDLE_REST_FACTOR: Final = 20
+_RESCAN_FACTOR: Final = 400
+"""These three are pauses, as multiples of a query's duration. They bound the load on the database."""
+_FAILURES_MAX: Final = 16
+
+
+class Limits(NamedTuple):
+    """The shares. A lane does not read while one is used up, so one batch can exceed them."""
+
+    batch_events: int = 500
+    children: int = 2000
+    """The lanes of one topic's keys, or of topics."""
+    topic_bytes: int = 8 << 20
+    total_bytes: int = 64 << 20
+
+
+class Lane:
+    """The events whose keys start with ``path``, except those of ``children``."""
+
+    def __init__(self, path: tuple[str, ...], floor: int, limit: int) -> None:
+        self.path = path
+        self.children: dict[str, Lane] = {}
+        self.floor = floor
+        self.limit = limit
+        """The size of the next batch. It halves if Kafka refuses a batch, and grows by one. A key uses its topic's."""
+        self.in_flight: set[Key] = set()
+        self.batch_size = 0
+        self.sent_at = self.read_at = self.rescan_at = 0
+
+        # Only for a topic:
+        self.quarantine_ends = 0
+        self.retry_at = 0
+        self.retry_credit = 0
+        """The retries that need not wait for ``retry_at``. Each success allows two, so a recovery is exponential."""
+
+        # Only for a key:
+        self.until: int | None = None
+        """The end of the next read. A search for a rare key would otherwise go through the whole backlog."""
+        self.busy = False
+        self.stuck_since: int | None = None
+        self.failure: Failure | None = None
+        self.failures = 0
+
+    @property
+    def is_key(self) -> bool:
+        return len(self.path) == 2
+
+    def child(self, name: str) -> "Lane":
+        """Return the lane of a topic or key. A new one takes its part of the batch in flight."""
+        if name not in self.children:
+            lane = self.children[name] = Lane((*self.path, name), self.floor, self.limit)
+            lane.in_flight = {key for key in self.in_flight if key[len(self.path)] == name}
+            lane.batch_size, lane.sent_at, lane.rescan_at = self.batch_size, self.sent_at, self.rescan_at
+            self.in_flight -= lane.in_flight
+        return self.children[name]
+
+    def merge(self, child: "Lane") -> None:
+        """Take back the events of a child."""
+        assert not child.in_flight
+        assert not child.children
+        del self.children[child.path[-1]]
+        self.floor = min(self.floor, child.floor)
+        self.read_at = min(self.read_at, child.read_at)
+
+
+class Lanes:
+    """The tree of lanes. ``poll_interval`` is the pause of an idle lane."""
+
+    def __init__(self, limits: Limits, poll_interval: int) -> None:
+        self._limits, self._poll_interval = limits, poll_interval
+        self._main = Lane((), 0, limits.batch_events)
+        self._topic_bytes: Counter[str] = Counter()
+        self.bytes_in_flight = 0
+
+    def __iter__(self) -> Iterator[Lane]:
+        yield self._main
+        for topic in self._main.children.values():
+            yield topic
+            yield from topic.children.values()
+
+    def find(self, path: tuple[str, ...]) -> Lane:
+        """Return the deepest lane that matches."""
+        lane = self._main
+        for name in path:
+            if name not in lane.children:
+                break
+            lane = lane.children[name]
+        return lane
+
+    def _topic(self, lane: Lane) -> Lane:
+        """Return the topic's lane for that of a key, and else the lane itself."""
+        return self._main.children[lane.path[0]] if lane.path else lane
+
+    # ---- Reading
+
+    def due_at(self, lane: Lane) -> int | None:
+        """Return the time of the lane's next read, or None if it has to wait for Kafka."""
+        limits = self._limits
+        if lane.in_flight or len(lane.children) >= limits.children or self.bytes_in_flight >= limits.total_bytes:
+            return None
+        if lane.path and self._topic_bytes[lane.path[0]] >= limits.topic_bytes:
+            return None
+        if lane.failures > 1 and not (topic := self._topic(lane)).retry_credit:
+            return max(lane.read_at, topic.retry_at)
+        return lane.read_at
+
+    def read(self, lane: Lane, horizon: int, now: int) -> Read:
+        """Return the lane's next query. As often as that is cheap, it ignores the floor, and so checks it."""
+        after = 0 if not lane.is_key and now >= lane.rescan_at else lane.floor
+        limit = 1 if lane.failure else self._topic(lane).limit
+        return Read(lane.path, tuple(lane.children), after, lane.until, limit, horizon)
+
+    def on_page(self, read: Read, page: Page, duration: int, now: int) -> list[Series]:
+        """Return the series to send. The query has taken ``duration``."""
+        lane = self.find(read.path)
+        if read.after < lane.floor or not lane.floor:
+            lane.rescan_at = now + min(duration * _RESCAN_FACTOR, timings.LONGEST_RESCAN_PAUSE)
+        if not page.events:
+            self._on_empty_page(lane, read.horizon, duration, now)
+            return []
+        lane.floor = min(read.horizon, page.events[0].number - 1)
+        lane.sent_at, lane.batch_size = now, len(page.events)
+        lane.read_at = now if page.more else now + self._pause(lane, duration, now)
+        by_key: dict[Key, list[Row]] = {}
+        for event in page.events:
+            by_key.setdefault(event.key, []).append(event)
+        lane.in_flight = set(by_key)
+        for key, events in by_key.items():
+            self._count_bytes(key, _memory(events))
+
+        topic = self._topic(lane)
+        route = Route.QUARANTINE if now < topic.quarantine_ends else Route.SHARED
+        lane.busy = False
+        if lane.failure:
+            route = Route.UNBATCHED if lane.failure.batch_refused else Route.QUARANTINE
+            if lane.failures > 1:
+                topic.retry_credit, topic.retry_at = max(topic.retry_credit - 1, 0), now + timings.TOPIC_RETRY
+        elif page.more:
+            topic.limit = min(topic.limit + 1, self._limits.batch_events)
+            self._separate_busiest(lane, page)
+        return [Series(events, route) for events in by_key.values()]
+
+    def _on_empty_page(self, lane: Lane, horizon: int, duration: int, now: int) -> None:
+        if lane.is_key:
+            self._merge_key(lane)
+            return
+        lane.floor = horizon
+        lane.read_at = now + self._pause(lane, duration, now)
+        if lane.path and not lane.children and now >= lane.quarantine_ends:
+            self._main.merge(lane)
+
+    def _pause(self, lane: Lane, duration: int, now: int) -> int:
+        """Return the pause of a lane without a backlog. It grows with the time since the lane's last event."""
+        shortest = max(timings.SHORTEST_POLL, min(duration * _REST_FACTOR, timings.LONGEST_REST))
+        longest = max(self._poll_interval, min(duration * _IDLE_REST_FACTOR, timings.LONGEST_REST))
+        longest += len(lane.children) * timings.POLL_PER_EXCLUSION
+        return max(shortest, min((now - lane.sent_at) // 10, longest))
+
+    def _separate_busiest(self, lane: Lane, page: Page) -> None:
+        if not lane.is_key:
+            [(name, count)] = Counter(event.key[len(lane.path)] for event in page.events).most_common(1)
+            if count * _BUSY_PART < len(page.events):
+                return
+            lane = lane.child(name)
+        if lane.is_key:
+            lane.busy = True
+            lane.until = page.events[-1].number + _BUSY_PART * self._limits.batch_events
+
+    # ---- Kafka's responses
+
+    def separate_slow_keys(self, now: int) -> None:
+        """Let each lane go on without the keys for which it has waited too long."""
+        slow = [lane for lane in self if lane.in_flight and now >= lane.sent_at + timings.SLOW]
+        for lane in slow:
+            for key in sorted(lane.in_flight):
+                self._separate_stuck(key, now)
+
+    def _separate_stuck(self, key: Key, now: int) -> Lane:
+        topic = self._main.child(key[0])
+        topic.quarantine_ends = now + timings.QUARANTINE
+        lane = topic.child(key[1])
+        if lane.stuck_since is None:
+            lane.stuck_since = lane.sent_at
+        return lane
+
+    def on_outcome(self, outcome: SeriesOutcome, now: int) -> None:
+        key, failure = outcome.events[0].key, outcome.failure
+        self._count_bytes(key, -_memory(outcome.events))
+        lane = self._separate_stuck(key, now) if failure else self.find(key)
+        lane.in_flight.remove(key)
+        if failure:
+            if failure.batch_refused and not lane.failure:
+                topic = self._topic(lane)
+                topic.limit = max(min(topic.limit, lane.batch_size // 2), 1)
+            lane.until = outcome.events[outcome.acknowledged].number
+            lane.read_at = now + min(timings.FIRST_RETRY << lane.failures, timings.LONGEST_RETRY)
+            lane.failure, lane.failures = failure, min(lane.failures + 1, _FAILURES_MAX)
+        elif lane.busy:
+            lane.stuck_since = None
+        elif lane.is_key:
+            self._merge_key(lane)
+
+    def _merge_key(self, lane: Lane) -> None:
+        topic = self._topic(lane)
+        topic.merge(lane)
+        if lane.failure:
+            topic.retry_credit = min(topic.retry_credit + 2, len(topic.children))
+
+    def _count_bytes(self, key: Key, change: int) -> None:
+        self.bytes_in_flight += change
+        self._topic_bytes[key[0]] += change
+        if not self._topic_bytes[key[0]]:
+            del self._topic_bytes[key[0]]
+
+
+def _memory(events: Sequence[Row]) -> int:
+    return sum(event.size for event in events) + len(events) * _EVENT_OVERHEAD

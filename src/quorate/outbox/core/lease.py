@@ -1,0 +1,34 @@
+"""Decides which relay publishes. The lease only makes duplicates rare; no guarantee depends on it.
+
+A relay publishes unless another one holds the lease. A relay with stuck events cannot tell if the cause is its own,
+such as its network or its credentials. So it lets its lease run out, and goes on until another relay takes a turn.
+"""
+
+from quorate.outbox.core import timings
+from quorate.outbox.core.messages import TakeLease
+
+
+class Lease:
+    """One relay's view of the lease."""
+
+    def __init__(self) -> None:
+        self.may_publish = False
+        self.renew_at = 0
+        self._turn_began = self._progress_at = 0
+
+    def on_progress(self, now: int) -> None:
+        self._progress_at = now
+
+    def request(self, stuck_since: int | None, now: int) -> TakeLease:
+        """Return the next statement. ``stuck_since`` is the earliest time since which a key is slow or fails."""
+        if not self.may_publish or now - self.renew_at > timings.LEASE:  # Another relay may have had a turn.
+            self._turn_began = self._progress_at = now
+        if stuck_since is None:
+            return TakeLease(timings.LEASE)
+        turn_ends = min(self._turn_began + timings.TURN, self._progress_at + timings.LEASE)
+        remaining = max(turn_ends, stuck_since + timings.LEASE) - now
+        return TakeLease(min(max(remaining, 0), timings.LEASE))
+
+    def on_response(self, request: TakeLease, granted: bool, now: int) -> None:
+        self.may_publish = granted
+        self.renew_at = now + max(request.duration // 2 if granted else 0, timings.LEASE_POLL)

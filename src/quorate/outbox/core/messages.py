@@ -1,0 +1,131 @@
+"""The commands that the relay's core gives to its driver, and their results. Times are nanoseconds."""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+Key = tuple[str, str]
+"""An aggregate type and an aggregate id. The core calls the type "topic"."""
+
+
+class Row(NamedTuple):
+    """A row of the outbox. ``size`` counts the bytes of the payload and the headers."""
+
+    number: int
+    id: str
+    key: Key
+    size: int
+    type: str = ""
+    payload: bytes | None = None
+    traceparent: str | None = None
+    tracestate: str | None = None
+    headers: str | None = None
+    error: str | None = None
+
+
+# ---- The database
+
+
+class Read(NamedTuple):
+    """Read the committed events of a lane, with the lowest numbers first, from one snapshot."""
+
+    path: tuple[str, ...]
+    """The start of the events' keys: nothing, a topic, or a whole key."""
+    excluded: Sequence[str]
+    """The values that the key's next part must not have."""
+    after: int
+    until: int | None
+    limit: int
+    horizon: int
+    """The numbers up to this one are final, so several snapshots may be used to skip them."""
+
+
+class Page(NamedTuple):
+    """The result of ``Read``."""
+
+    events: Sequence[Row]
+    more: bool
+    """True if a limit may have cut the page short."""
+    source: str | None
+    """Identifies the server and the table that have assigned the numbers. None if there are no events."""
+
+
+class Survey(NamedTuple):
+    """List the transactions that may still commit a number in ``after`` < n <= ``until``, and find the last number."""
+
+    after: int
+    until: int
+    last: int
+    """The highest number that is known."""
+
+
+class SurveyResult(NamedTuple):
+    """The result of ``Survey``."""
+
+    writers: frozenset[str]
+    last: int
+    source: str
+
+
+class TakeLease(NamedTuple):
+    """Take or renew the lease, unless another relay holds it."""
+
+    duration: int
+
+
+class Delete(NamedTuple):
+    """Delete events that Kafka has acknowledged."""
+
+    events: Sequence[Row]
+
+
+class RecordError(NamedTuple):
+    """Store the error of events, for the operator."""
+
+    events: Sequence[Row]
+    error: str
+
+
+# ---- Kafka
+
+
+class Route(Enum):
+    """The connections for a series. A broker handles the requests of one connection in order."""
+
+    SHARED = auto()
+    QUARANTINE = auto()
+    """For a topic that has been slow or has failed."""
+    UNBATCHED = auto()
+    """For an event of a batch that Kafka has refused because of one of its records."""
+
+
+class Series(NamedTuple):
+    """Consecutive events of one key. Kafka must not store one of them unless it has stored all earlier ones."""
+
+    events: Sequence[Row]
+    route: Route
+
+
+class Failure(NamedTuple):
+    """The reason why an event has no acknowledgment. Kafka may have stored it, or may still do so."""
+
+    text: str
+    batch_refused: bool = False
+    """True if the cause is the size of the event's batch, or one of its records."""
+
+
+class SeriesOutcome(NamedTuple):
+    """The end of a series. ``failure`` belongs to the first event that is not acknowledged."""
+
+    events: Sequence[Row]
+    acknowledged: int
+    failure: Failure | None
+
+
+class Wait(NamedTuple):
+    """Wait until a series ends, or until this time."""
+
+    until: int
+
+
+Command = Read | Survey | TakeLease | Delete | RecordError | Wait

@@ -1,0 +1,21 @@
+"""The relay's times, in nanoseconds."""
+
+from typing import Final
+
+from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
+
+LEASE: Final = 5 * SECOND  # Events wait this long after a relay has died.
+LEASE_POLL: Final = 500 * MILLISECOND  # The shortest time between two statements for the lease.
+TURN: Final = 30 * SECOND  # A relay that cannot publish some events then lets another one try.
+
+SHORTEST_POLL: Final = 5 * MILLISECOND  # A statement costs the database much more than an event does.
+LONGEST_REST: Final = 2 * SECOND  # After a slow query, which may only have waited for a lock.
+POLL_PER_EXCLUSION: Final = 500 * MICROSECOND  # Each name that a query excludes makes it more expensive.
+LONGEST_RESCAN_PAUSE: Final = 60 * SECOND  # An event with a reused sequence number waits at most this long.
+SURVEY: Final = 500 * MILLISECOND  # Polls read about this much history again.
+
+SLOW: Final = 500 * MILLISECOND  # Keys wait this long for the slowest one in their batch.
+QUARANTINE: Final = 30 * SECOND  # A topic that was slow or failed stays off the shared connections for this long.
+FIRST_RETRY: Final = 100 * MILLISECOND  # retry.backoff.ms of Kafka's clients
+LONGEST_RETRY: Final = 10 * SECOND  # reconnect.backoff.max.ms of librdkafka
+TOPIC_RETRY: Final = 1 * SECOND  # Between the retries of a topic's keys, while they all fail.
