@@ -16,6 +16,7 @@ PROTOCOLS: Final[dict[str, str]] = {
     "registry": "lab.simulation.registry.run:SIMULATION",
     "agents": "lab.simulation.agents.run:SIMULATION",
     "kafka": "lab.simulation.kafka.run:SIMULATION",
+    "outbox": "lab.simulation.outbox.run:SIMULATION",
 }
 """The location of each simulation, as ``module:attribute``. A module is imported only when it is needed."""
 

@@ -23,6 +23,7 @@ MESSAGES = {
     "registry": ("Accept", "HELLO", "addWatch", "event"),
     "agents": ("Accept", "POST", "HTTP/1.1 200"),
     "kafka": ("Accept", "Produce acks=all", "Fetch", "Fetch response"),
+    "outbox": ("TakeLease", "Read", "Produce", "OK", "Delete"),
 }
 OPTIONS: dict[str, dict[str, object]] = {
     "zab": {"voters": 3},
