@@ -30,7 +30,7 @@ Handler = Callable[[Any, outbox.Event], Awaitable[None]]
 
 
 async def execute(connection: Any, sql: str) -> None:
-    if type(connection).__module__.startswith("sqlalchemy"):
+    if hasattr(connection, "begin_nested"):  # SQLAlchemy
         await resolved(connection.execute(sqlalchemy.text(sql)))
     else:
         await resolved((getattr(connection, "execute", None) or connection.query)(sql))

@@ -1,6 +1,7 @@
 """A consumed record, and its form in the table of dead letters."""
 
 import json
+import logging
 import sys
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -8,6 +9,8 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from quorate.outbox.inbox import id_of
+
+log = logging.getLogger(__name__)
 
 _FOLDED_HEADERS: Final = "outbox.headers"
 """Debezium sends the outbox's column ``headers`` as this one header."""
@@ -50,6 +53,12 @@ class Event:
 
 def from_message(message: Any) -> Event:
     """Convert a message of confluent-kafka."""
+    try:
+        message.headers()
+    except (SystemError, ValueError):
+        # One such record would otherwise end the consumer at each start.
+        log.warning("ignoring unreadable headers at %s/%s/%s", message.topic(), message.partition(), message.offset())
+        message.set_headers([])
     headers = {name: _text(value) for name, value in dict(message.headers() or ()).items() if value is not None}
     return Event(
         id=id_of(message),

@@ -25,7 +25,7 @@ def main(address: str, kafka: str, topic: str) -> None:
     django.setup()
     seen = set()
 
-    class Effect(models.Model):
+    class Effect(models.Model):  # type: ignore[misc]
         name: Any = models.CharField(max_length=50)
 
         class Meta:
