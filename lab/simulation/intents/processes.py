@@ -26,6 +26,7 @@ from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, a
 from quorate.transactions.protocol.flow import Done, Failed, Flow, invoke, sleep
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.sweep_claims import claim_sweep
 from quorate.transactions.write_set import WriteSet
 
 SPACE = "sim"
@@ -257,11 +258,7 @@ class ApplicationProcess:
         while self.active and not self.world.failure:
             yield from sleep(every)
             try:
-                if (
-                    yield from invoke(
-                        "sweep log: claim", self.log, self.log.claim_sweep, self.name, self._clock(), every
-                    )
-                ):
+                if (yield from claim_sweep(self.log, self.stores, self.name, self._clock(), every)):
                     yield from self.sweep()
             except QuorateError:
                 continue

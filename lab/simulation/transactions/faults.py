@@ -105,7 +105,8 @@ class Nemesis(BaseNemesis):
             if server.log is not None and down % 2:
                 # The programs share a zone with their database.
                 for process in self._processes:
-                    process.die("with the log's database")
+                    if not process.is_second_service:
+                        process.die("with the log's database")
             self._world.scheduler.after(down, server.restart)
 
     def _draw_store_away(self, stream: RandomStream) -> list[int]:

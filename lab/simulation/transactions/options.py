@@ -68,6 +68,8 @@ def draw(seed: int) -> dict[str, Any]:
         "mysql": False,
         # "postgres" or "mariadb" puts the decision log into the first such server, instead of the store.
         "log_in": "",
+        # True makes the first process a service that lacks Kafka, or else the last database, and outlives the log's.
+        "second_service": False,
         "transactions": stream.between(20, 120),
         "timeout": stream.choice((500, 1000, 3000)) * MILLISECOND,
         "keep": stream.choice((1, 5, 60)) * SECOND,

@@ -20,7 +20,7 @@ from quorate.kv.client.records import put
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.database_log.losses import LossCheck
+from quorate.transactions.database_log.losses import MISSING, LossCheck
 from quorate.transactions.engine import database_of, finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog, KvWrites
@@ -36,6 +36,7 @@ from quorate.transactions.protocol.incarnations import DOUBTFUL
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.sweep_claims import claim_sweep
 
 LATE_SECONDS = 20.0
 """The application must get an outcome within this time after the deadline, even if servers are silent.
@@ -55,7 +56,9 @@ class CoordinatorProcess:
         self.stream = RandomStream(world.seed, f"process {number}")
         self.connections: list[SimSession] = []
         self.participants: dict[str, Any] = {}
-        for server in world.servers:
+        self.is_second_service = world.options["second_service"] and number == 0
+        self._servers = world.shared_servers if self.is_second_service else world.servers
+        for server in self._servers:
             xa = MySQLParticipant if world.options["mysql"] else MariaDBParticipant
             kind = PostgresParticipant if isinstance(server, SimPostgres) else xa
             pool = Pool(server.name, cast(Any, lambda server=server: self._connect(server)))
@@ -74,8 +77,9 @@ class CoordinatorProcess:
             self.enrollments = Enrollments(
                 self.log, random, lambda error: world.report_violation(f"false alarm: {error}")
             )
-        self.kafka = None if world.kafka is None else KafkaWorkload(world, world.kafka, self.name, self.log)
-        if self.kafka is not None:
+        self.kafka: KafkaWorkload | None = None
+        if world.kafka is not None and not self.is_second_service:
+            self.kafka = KafkaWorkload(world, world.kafka, self.name, self.log)
             self.participants[KAFKA] = self.kafka.participant
         for name, other in self.participants.items():
             if world.log_server is not None and name != world.log_server.name:
@@ -216,9 +220,13 @@ class CoordinatorProcess:
         wrote: list[str],
         sessions: list[SimSession],
     ) -> Flow[None]:
-        """Begin a branch on every server, and do the application's work there."""
+        """Begin the branches on the servers, and do the application's work there."""
         world, options = self.world, self.world.options
-        for server in stream.shuffled(world.servers):
+        servers = self._servers
+        if options["second_service"] and not self.is_second_service and stream.chance(0.5):
+            # This transaction leaves no witness that the second service can see.
+            servers = [one for one in servers if one is world.log_server or one not in world.shared_servers]
+        for server in stream.shuffled(servers):
             session: SimSession = yield from call(f"{server.name}: open", self._connect, server)
             sessions.append(session)
             participant = self.participants[server.name]
@@ -307,7 +315,7 @@ class CoordinatorProcess:
                 justified = gtid in world.kafka.abandoned
             else:
                 justified = world.ended_outside_protocol(gtid) or (gtid, participant) in world.failed_over
-            if not justified and gtid not in world.undecided:
+            if not justified and gtid not in world.undecided and gtid not in world.undeleted:
                 world.report_violation(f"heuristic: {gtid}: {participant} {what}")
 
     # ---- recovery
@@ -317,15 +325,8 @@ class CoordinatorProcess:
         while self.world.scheduler.now < until:
             yield from sleep(every)
             try:
-                claimed = yield from invoke(
-                    "sweep log: claim",
-                    self.log,
-                    self.log.claim_sweep,
-                    self.name,
-                    self.world.seconds() + self.skew,
-                    every,
-                )
-                if claimed:
+                time = self.world.seconds() + self.skew
+                if (yield from claim_sweep(self.log, self.participants, self.name, time, every)):
                     yield from self.sweep()
             except QuorateError:
                 continue
@@ -348,6 +349,9 @@ class CoordinatorProcess:
         self.world.probes["forgotten"] += report.forgotten
         for gtid, participant, what in report.heuristic:
             self._heuristic(gtid, {participant: what})
+        for gtid, _, what in report.unresolved:
+            if what == MISSING and gtid not in self.world.undecided:
+                self.world.report_violation(f"false alarm: the log has lost {gtid}")
         if self.world.kafka is not None:
             self.world.kafka.alerts.update(gtid for gtid, participant in report.unknown if participant == KAFKA)
         for orphan, why in report.orphaned.items():

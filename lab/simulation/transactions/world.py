@@ -14,7 +14,7 @@ from lab.simulation.transactions.servers import EPOCH, BranchObserver, SimDataba
 from lab.simulation.transactions.store import SimStore
 from quorate.common.time_units import SECOND
 from quorate.kv.protocol.decisions import DecisionKeys, prefix_of
-from quorate.transactions.database_log.sql import REGISTERS, PostgresDialect, XaDialect
+from quorate.transactions.database_log.sql import DECISIONS, REGISTERS, PostgresDialect, XaDialect
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
@@ -50,6 +50,8 @@ class World(world.World):
         self.kafka = KafkaInvariants(self, self.record) if options["kafka"] else None
         if self.kafka is not None:
             self.store.observer = self.kafka.observe
+        self.shared_servers = self.servers[:-1] if self.kafka is None else self.servers
+        """The participants of the second service."""
         self.log_server: SimDatabase | None = None
         self.log_tables: LogTables | None = None
         if options["log_in"]:
@@ -71,6 +73,8 @@ class World(world.World):
         """For each branch that a failover has lost, whether a commit of it must be reported as lost."""
         self.undecided: dict[str, bool] = {}
         """For each transaction whose decision a failover has lost, whether the new primary's log is older than it."""
+        self.undeleted: set[str] = set()
+        """The transactions whose deleted decision a failover has brought back. Their witnesses may be gone."""
         self.lost_unprepared: set[str] = set()
         """The transactions whose commit in one phase a failover has lost."""
         self.prepared_again: set[tuple[str, str]] = set()
@@ -120,6 +124,7 @@ class World(world.World):
             self.probes["failover: of the log"] += 1
             values = [row[2] for row in replica["tables"][1][REGISTERS] if row[0].endswith("/server")]
             created = json.loads(values[0])["created"] if values else math.inf
+            self.undeleted |= {row[0] for row in replica["tables"][1][DECISIONS] if self.record(row[0]) is None}
             for text in server.log.promote(replica["tables"]):
                 gtid = parse(text)
                 assert gtid is not None

@@ -74,8 +74,8 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
             timeout: The default time limit of a transaction, in seconds.
             acknowledge: With "applied", a commit returns when every participant has committed. With "decided", it
                 returns as soon as the decision is durable.
-            sweep_every: The seconds between recovery sweeps, counted across all coordinators. None disables this
-                coordinator's own sweeps.
+            sweep_every: The seconds between recovery sweeps, counted across all coordinators with the same
+                participants. None disables this coordinator's own sweeps.
             keep: The seconds after its deadline for which the record of a finished transaction is kept.
             watch: Called with "before" or "after" and the name of each step of the protocol.
                 ``quorate.testing.crash_coordinator`` uses it.

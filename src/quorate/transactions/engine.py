@@ -51,6 +51,7 @@ from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.sweep_claims import claim_sweep
 from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
@@ -277,11 +278,9 @@ class Engine:
     # ---- Recovery
 
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
-        """Run a recovery sweep, or return None if another coordinator has just run one. Raises QuorateError."""
+        """Run a recovery sweep, or return None if these participants have just had one. Raises QuorateError."""
         if self.sweep_every is not None:
-            claimed = yield from invoke(
-                "sweep log: claim", self.log, self.log.claim_sweep, self.by, now(), self.sweep_every
-            )
+            claimed = yield from claim_sweep(self.log, self.participants, self.by, now(), self.sweep_every)
             if not claimed:
                 if self._losses is not None:
                     yield from self._losses.own_commits()

@@ -4,8 +4,8 @@
 only when the metrics are scraped.
 
 The gauges of participants (in doubt, foreign, unreachable, and their own) come from the last sweep of *this*
-coordinator. Among coordinators that share a decision log, only one sweeps at a time. So the current values are those of
-the coordinator that swept last, or of ``quorate txn serve``, which always sweeps.
+coordinator. Among coordinators with the same log and participants, only one sweeps at a time. So the current values are
+those of the coordinator that swept last, or of ``quorate txn serve``, which always sweeps.
 """
 
 import threading

@@ -13,10 +13,22 @@ from tests.compat.transactions.kafka_shop import Shop
 from tests.faults.transactions.test_failover import Standby, run
 from tests.support.databases import Postgres as Server
 from tests.support.kafka import TIMEOUT_S
+from tests.support.processes import wait_until
 
 from quorate.cli.main import main
-from quorate.transactions import AbortedError
+from quorate.transactions import AbortedError, Postgres
 from quorate.transactions.sync import Coordinator
+
+
+def run_second_service(server: Server, space: str) -> None:
+    """Raise the horizon past all earlier transactions, as a service does that shares only the log's database."""
+    home, billing = (Postgres(name, server.conninfo) for name in ("home", "billing"))
+    with Coordinator(home, [billing], space=space, sweep_every=None) as second:
+        with second.transaction(TIMEOUT_S) as tx:
+            for name in ("home", "billing"):
+                tx.enlist(name).execute(f"insert into home values ('second {name}')")
+        second.engine.keep = -2 * TIMEOUT_S
+        wait_until(lambda: second.sweep().forgotten > 0, TIMEOUT_S, "the second service deletes its decision")
 
 
 def test_every_split_transaction_is_listed(shop: Shop, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -55,6 +67,7 @@ def test_every_split_transaction_is_listed(shop: Shop, tmp_path: Path, capsys: p
                 standby.start()
                 assert run(standby, "select pg_promote()") == [(True,)]
                 configure(standby)
+                run_second_service(standby, old.engine.space)
 
                 status, report = txn("sweep", "--json")
                 listed = sorted(one["gtid"] for one in json.loads(report)["heuristics"])

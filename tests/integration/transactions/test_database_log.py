@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -447,6 +447,49 @@ def test_sweep_that_cannot_read_the_witnesses_says_so_and_is_repeated(bank: Bank
         assert list(coordinator.sweep().unreachable) == ["orders"]
         bank.pg_run("alter table quorate.quorate_txn rename other to gtid")
         assert coordinator.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
+
+
+@contextmanager
+def second_service(bank: Bank, home: str, space: str) -> Iterator[Coordinator]:
+    """Run a service that calls the other database ``billing``. It has made a decision, and has deleted it."""
+    log = next(one for one in bank.participants() if one.name == home)
+    billing = (
+        transactions.MariaDB("billing", **bank.mariadb.parameters)
+        if home == "orders"
+        else transactions.Postgres("billing", bank.postgres.conninfo)
+    )
+    with Coordinator(log, [billing], space=space, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as second:
+        with second.transaction() as tx:
+            run(tx.enlist(home), OUT)
+            run(tx.enlist("billing"), IN)
+        second.engine.keep = -2 * TRANSACTION_TIMEOUT
+        until(lambda: second.sweep().forgotten, "the second service raises the horizon")
+        yield second
+
+
+@HOMES
+@pytest.mark.parametrize("evidence", ["witness", "memory"])
+def test_second_service_does_not_hide_a_lost_decision(bank: Bank, home: str, evidence: str) -> None:
+    with coordinator_in(bank, home) as first:
+        if evidence == "memory":
+            # The witnesses are compared only once for each incarnation.
+            first.sweep()
+        for _ in range(2):
+            with first.transaction() as tx:
+                move(tx)
+        if evidence == "witness":
+            first.engine.log.commits.clear()
+        execute = bank.pg_run if home == "orders" else bank.my_run
+        execute(f"delete from {first.engine.log._sql.decisions} where gtid = '{tx.gtid}'")
+        with second_service(bank, home, first.engine.space):
+            assert first.sweep().unresolved == [(tx.gtid, home, MISSING)]
+
+
+def test_second_service_does_not_take_the_turn_to_sweep(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as first, second_service(bank, "orders", first.engine.space) as second:
+        first.engine.sweep_every = second.engine.sweep_every = 3600.0
+        swept = [one.executor.run(one.engine.sweep()) is not None for one in (second, first, second, first)]
+        assert swept == [True, True, False, False]
 
 
 def test_witness_rows_of_postgres(bank: Bank) -> None:

@@ -36,6 +36,7 @@ from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_L
 from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, amended
+from quorate.transactions.protocol.sweep_claims import claim_sweep
 
 BEGAN = 1_800_000_000.0
 TIMEOUT = 5.0
@@ -106,6 +107,10 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
     return BlockingExecutor(watch).run(invoke(method, log, getattr(log, method), *arguments))
+
+
+def claims(log: Any, time: float, participants: str = "orders stock") -> bool:
+    return BlockingExecutor().run(claim_sweep(log, participants.split(), "sweeper", time, 10.0))
 
 
 def commit(gtid: Gtid, by: str = "one") -> DecisionRecord:
@@ -325,24 +330,26 @@ class TestContract:
 
         def claim(log: Any) -> bool:
             barrier.wait(30)
-            return bool(do(log, "claim_sweep", "somebody", BEGAN, 10.0))
+            return claims(log, BEGAN)
 
         with ThreadPoolExecutor(len(logs)) as threads:
             assert sorted(threads.map(claim, logs)) == [False] * 5 + [True]
-        assert not do(logs[0], "claim_sweep", "one", BEGAN + 9.9, 10.0)
-        assert do(logs[1], "claim_sweep", "another", BEGAN + 10, 10.0)
-        assert not do(logs[0], "claim_sweep", "one", BEGAN + 10, 10.0)
+        assert not claims(logs[0], BEGAN + 9.9)
+        assert claims(logs[1], BEGAN + 10)
+        assert not claims(logs[0], BEGAN + 10)
+        assert not claims(logs[0], BEGAN + 10, "stock orders")
+        assert claims(logs[0], BEGAN + 10, "orders billing")
         # A clock that jumped back does not block the claim.
-        assert do(logs[0], "claim_sweep", "one", BEGAN - 1000, 10.0)
+        assert claims(logs[0], BEGAN - 1000)
 
-    def test_interleaved_sweep_claims_have_one_winner(self, place: LogStorage) -> None:
-        """A second claim is injected at every step of the first."""
+    def test_interleaved_register_writes_have_one_winner(self, place: LogStorage) -> None:
+        """A second write is injected at every step of the first."""
         other = place.open()
         others: list[bool] = []
         results = self.at_every_step(
             place,
-            lambda gtid: others.append(do(other, "claim_sweep", "another", gtid.began, 10.0)),
-            lambda gtid: ("claim_sweep", "one", gtid.began, 10.0),
+            lambda gtid: others.append(do(other, "write_register", "events", f"{gtid.began:.0f}", 0, b"another")),
+            lambda gtid: ("write_register", "events", f"{gtid.began:.0f}", 0, b"one"),
         )
         assert [one + another for one, another in zip(results, others, strict=True)] == [1] * len(results)
 

@@ -84,7 +84,7 @@ def test_znode_layout_matches_the_documented_format(ensemble: str, space: str) -
     ):
         do(log, "decide", commit(gtid))
         root = f"/quorate/txn/{space}"
-        assert sorted(client.get_children(root)) == ["d", "horizon", "sweep"]
+        assert sorted(client.get_children(root)) == ["d", "horizon"]
         buckets = client.get_children(f"{root}/d")
         assert sorted(buckets) == [f"{number:02x}" for number in range(256)]
         (bucket,) = [bucket for bucket in buckets if client.get_children(f"{root}/d/{bucket}")]
@@ -111,7 +111,6 @@ def test_records_use_the_acl_of_the_client(ensemble: str, space: str) -> None:
             ("decide", commit(gtid)),
             ("read", gtid),
             ("records",),
-            ("claim_sweep", "one", BEGAN, 1.0),
             ("registers", "events"),
             ("read_register", "events", "a"),
             ("write_register", "events", "a", 1, b""),

@@ -10,6 +10,7 @@ from lab.simulation.transactions.options import FAULTS
 from lab.simulation.transactions.run import SIMULATION
 from lab.simulation.transactions.servers import PREPARED, SimDatabase
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.transactions.database_log import losses
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.session import BROKEN, SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError
@@ -321,6 +322,10 @@ def _all_deletable(participants: object, log: object, records: object, *others: 
     return records
 
 
+def _forgotten_until_the_horizon(log: DatabaseLog) -> Flow[dict[str, float]]:
+    return dict.fromkeys((yield from incarnations.forgotten_until(log)), (yield from log.horizon()))
+
+
 def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: Any) -> Bug:
     """Define a bug that needs no Kafka."""
     return Bug(SIMULATION, *arguments, options={**(options or {}), "kafka": False}, **named)
@@ -359,6 +364,22 @@ FAILOVERS: Final = {**_SHORT, **_BOTH, "keep": SECOND, "ends_itself": 0.0, "effe
 """The options of runs with the fault ``failover``."""
 LOG_FAILOVERS: Final = {**FAILOVERS, "log_in": "postgres", "keep": 60 * SECOND, "duration": 4 * SECOND, "faults": 6}
 """The options of runs in which the database of the decision log fails over too."""
+TWO_SERVICES: Final = {
+    **LOG_FAILOVERS,
+    "second_service": True,
+    "processes": 2,
+    "strands": 1,
+    "postgres": 2,
+    "transactions": 40,
+    "think": SECOND // 2,
+    "timeout": SECOND // 2,
+    "sweep_every": SECOND,
+    "keep": 4 * SECOND,
+    "duration": 15 * SECOND,
+    # With an odd downtime, the first service dies with the log's database.
+    "schedule": [[3 * SECOND, "failover", 0, SECOND + 1, 3 * SECOND]],
+}
+"""The options of runs in which a second service outlives a failover for longer than ``keep``, which exceeds the lag."""
 
 BUGS: Final = Catalog(
     _bug(
@@ -687,6 +708,15 @@ BUGS: Final = Catalog(
             ),
         )
     ],
+    _bug(
+        "horizon-hides-lost-decisions",
+        "Witnesses below the horizon are ignored, although a service without their participant has raised it.",
+        Patch(losses, "forgotten_until", _forgotten_until_the_horizon),
+        issue="a former Quorate bug",
+        faults=("failover",),
+        without=FAULTS,
+        options=TWO_SERVICES,
+    ),
     *KAFKA_BUGS,
 )
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 from tests.mutation.bugs import bugs
-from tests.mutation.bugs.txn import FAILOVERS, LOG_FAILOVERS
+from tests.mutation.bugs.txn import FAILOVERS, LOG_FAILOVERS, TWO_SERVICES
 from tests.support.matrices import few_or_many
 from tests.support.simulation_seeds import passed
 
@@ -175,6 +175,20 @@ def test_failover_of_the_log_splits_no_transaction_without_a_report(seeds: range
         assert not result.failure, seed
         probes |= result.probes.keys()
     assert "failover: decision restored from a witness" in probes
+
+
+@few_or_many("seeds", range(1, 4), range(4, 60))
+def test_second_service_hides_no_loss_and_causes_no_false_alarm(seeds: range) -> None:
+    """It lacks PostgreSQL, MariaDB or MySQL, or Kafka. The later seeds have random faults."""
+    probes: set[str] = set()
+    for seed in seeds:
+        postgres, mariadb, kafka = ((3, 0, False), (2, 1, False), (1, 1, True))[seed % 3]
+        options = {**TWO_SERVICES, "postgres": postgres, "mariadb": mariadb, "kafka": kafka, "mysql": seed % 2 == 0}
+        options |= {"enabled": ["failover", "crash", "die", "reset"][: 1 + seed // 15]}
+        result = SIMULATION.run(seed, options | ({"schedule": None} if seed > 9 else {}))
+        assert not result.failure, seed
+        probes |= result.probes.keys()
+    assert {"failover: decision restored from a witness", "forgotten"} <= probes
 
 
 def test_same_seed_gives_same_run() -> None:

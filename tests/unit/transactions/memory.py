@@ -201,9 +201,6 @@ class MemoryLog:
         for gtid in gtids:
             self.kept.pop(gtid.text, None)
 
-    def claim_sweep(self, by: str, now: float, every: float) -> bool:
-        return True
-
     def registers(self, participant: str) -> list[Register]:
         self._called("registers")
         return sorted(found for (owner, _), found in self.stored_registers.items() if owner == participant)

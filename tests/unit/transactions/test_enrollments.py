@@ -18,7 +18,7 @@ from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrol
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION
+from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION, RETIRED_AFTER
 from quorate.transactions.sqlalchemy import manual_recovery
 
 
@@ -125,6 +125,31 @@ def test_outcomes_of_an_orphan_are_kept(scene: Scene) -> None:
     scene.world.time += 100.0
     assert scene.sweep(other).forgotten == 1
     assert scene.participants["b"].store.tidied == [gtid.deadline]
+
+
+@pytest.mark.parametrize("end", ["resolved", "retired"])
+def test_outcomes_of_an_orphan_are_kept_by_a_service_that_cannot_see_it(scene: Scene, end: str) -> None:
+    """Without the commit at ``b``, recovery would roll ``a`` back."""
+    gtid, shared = scene.prepared(), scene.participants["b"]
+
+    def tidied_by_the_other_service() -> float:
+        scene.log.decide(DecisionRecord(scene.world.gtid(), Decision.COMMIT, [], 0.0, "other", done=True))
+        scene.world.time += 100.0
+        scene.world.run(sweep({"b": shared}, scene.log, "unit", "other"))
+        return shared.store.tidied[-1]
+
+    shared.store.end_manually(gtid, "committed")
+    assert gtid in scene.sweep(scene.log).orphaned
+    scene.participants["a"].down = True
+    scene.sweep(scene.log)
+    scene.participants["a"].down = False
+    assert tidied_by_the_other_service() == gtid.deadline
+    if end == "resolved":
+        scene.participants["a"].store.end_manually(gtid, "committed")
+        scene.sweep(scene.log)
+    else:
+        scene.world.time += RETIRED_AFTER / SECOND
+    assert tidied_by_the_other_service() > gtid.deadline
 
 
 def test_decision_during_the_query_is_followed(scene: Scene) -> None:

@@ -85,14 +85,6 @@ def test_forgotten_transaction_cannot_be_decided_or_amended(path: Path) -> None:
         assert one.records() == []
 
 
-def test_only_one_sweeper_claims_each_interval(path: Path) -> None:
-    log, other = LocalLog(path), LocalLog(path)
-    assert log.claim_sweep("one", NOW, 10.0)
-    assert not other.claim_sweep("two", NOW + 9.0, 10.0)
-    assert other.claim_sweep("two", NOW + 10.0, 10.0)
-    assert log.claim_sweep("one", NOW - 3600.0, 10.0), "the clock was set back"
-
-
 def test_directory_is_created_and_an_impossible_path_is_reported(path: Path) -> None:
     LocalLog(path / "below" / "log").close()
     with pytest.raises(StorageError, match="Is a directory"):

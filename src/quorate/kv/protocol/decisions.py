@@ -5,7 +5,6 @@ The decision log (``transactions.logs.kv``) writes them::
     quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/internals/formats.md)
     quorate/txn/<space>/f/<gtid>    the record once it is settled, so that recovery need not list it
     quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
-    quorate/txn/<space>/sweep       the time and the coordinator of the last sweep
     quorate/txn/<space>/r/<participant>/<name>    a participant's register; its version is that of the key
 
 A record is written once, on two conditions: no record exists, and the horizon is still the one that the deadline was

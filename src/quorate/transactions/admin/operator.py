@@ -326,7 +326,7 @@ class Operator:
             if not mine:
                 break
             branch = kept or mine[0]
-            if kept is None and record.decision is Decision.COMMIT:
+            if record.excludes(name):
                 raise QuorateError("it is prepared there, though the decision does not name it")
             yield from invoke(f"{name}: fence", participant, participant.fence, branch)
             outcome = yield from finish_once(record.decision, EnlistedBranch(branch, participant))

@@ -10,17 +10,18 @@ and all data. Only the application's data can tell the two apart.
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 
 from quorate.common.time_units import SECOND
-from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, DatabaseLog
+from quorate.transactions.database_log.log import OWNER, REMEMBERED_MAX, DatabaseLog, OwnCommit
 from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, with_timeout
+from quorate.transactions.protocol.incarnations import forgotten_until
 from quorate.transactions.protocol.participant import Branch, Listed, Outcome, Participant
-from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
+from quorate.transactions.protocol.records import RESTORED, Decision, DecisionRecord, amended, unpack
 from quorate.transactions.protocol.timings import QUERY_TIMEOUT, SWEEP_TIMEOUT
 
 log = logging.getLogger("quorate.transactions")
@@ -56,7 +57,7 @@ class LossCheck:
         self._log = decisions
         self._space = space
         self._name = decisions.last_resource.name
-        self._seen: dict[Gtid, tuple[bytes, bool]] = {}
+        self._seen: dict[Gtid, OwnCommit] = {}
         """This process's commits, in their order."""
         self._unchecked = 0
         """The number of the last ones that no check has covered."""
@@ -70,45 +71,58 @@ class LossCheck:
         """Restore this process's commits that the log has lost, and return them."""
         while self._log.commits:
             try:
-                gtid, packed, took_part = self._log.commits.popleft()
+                latest = self._log.commits.popleft()
             except IndexError:
                 # Another thread's sweep has taken the last one.
                 break
-            self._seen[gtid] = (packed, took_part)
+            self._seen[latest.gtid] = latest
             self._unchecked += 1
         if not self._seen:
             return []
-        unchecked, gtids = self._unchecked, list(self._seen)
-        lost = yield from self._missing(gtids[-unchecked - _CHECKED_AGAIN :])
+        unchecked = self._unchecked
+        branches = {gtid: commit.participants for gtid, commit in self._seen.copy().items()}
+        lost = yield from self._missing(dict(list(branches.items())[-unchecked - _CHECKED_AGAIN :]))
         if lost:
-            lost = yield from self._missing(gtids)
+            lost = yield from self._missing(branches)
         for gtid in lost:
             if (commit := self._seen.get(gtid)) is not None:
-                yield from self._restore(unpack(commit[0]), commit[1])
+                yield from self._restore(unpack(commit.packed), commit.took_part)
                 self._seen.pop(gtid, None)
         self._unchecked = max(0, self._unchecked - unchecked)
-        horizon = yield from self._log.horizon()
-        for number, gtid in enumerate(reversed(gtids)):
-            if gtid.deadline < horizon or number >= REMEMBERED_MAX:
+        forgotten = yield from self._forgotten(branches)
+        for number, gtid in enumerate(reversed(branches)):
+            if gtid in forgotten or number >= REMEMBERED_MAX:
                 self._seen.pop(gtid, None)
         return lost
 
-    def _missing(self, gtids: list[Gtid]) -> Flow[list[Gtid]]:
-        missing = yield from self._log.not_committed(gtids)
+    def _missing(self, branches: Mapping[Gtid, Sequence[str]]) -> Flow[list[Gtid]]:
+        """Return the commits whose decision is lost. ``branches`` has the known participants of each."""
+        missing = yield from self._log.not_committed(list(branches))
         if not missing:
             return []
         # This completes the commits that MariaDB lists as prepared after a crash.
         yield from with_timeout(SWEEP_TIMEOUT / SECOND, self._log.last_resource.recover())
         missing = yield from self._log.not_committed(missing)
-        # The horizon is read afterwards, so that it covers every record that was deleted.
+        # This is read afterwards, so that it covers every record that was deleted.
+        forgotten = yield from self._forgotten(branches)
+        return [gtid for gtid in missing if gtid not in forgotten]
+
+    def _forgotten(self, branches: Mapping[Gtid, Sequence[str]]) -> Flow[set[Gtid]]:
+        """Return the commits whose decision a sweep may have deleted."""
         horizon = yield from self._log.horizon()
-        return [gtid for gtid in missing if gtid.deadline >= horizon]
+        old = [gtid for gtid in branches if gtid.deadline < horizon]
+        until = (yield from forgotten_until(self._log)) if old else {}
+        return {
+            gtid
+            for gtid in old
+            if gtid.deadline <= max((until.get(name, 0.0) for name in branches[gtid]), default=horizon)
+        }
 
     def _restore(self, record: DecisionRecord, took_part: bool) -> Flow[None]:
         """Write a COMMIT again. ``took_part`` is false if the log's database is known to have had no branch."""
         heuristic = {self._name: MISSING}
         record = amended(record, heuristic=heuristic if took_part else {})
-        stored = yield from self._log.decide(record)
+        stored = yield from self._log.restore(record)
         if stored.reason != TOO_LATE and stored is not record and (took_part or stored.decision is Decision.ABORT):
             # Recovery has aborted it meanwhile, or another process has restored it.
             took_part = True
@@ -139,8 +153,11 @@ class LossCheck:
         others = {name: one for name, one in participants.items() if name != self._name}
         if before == incarnation and others.keys() <= set(server.compared):
             return {}
-        since = max(server.created, (yield from self._log.horizon()))
-        results = yield from gather([self._evidence(one, since) for one in others.values()], SWEEP_TIMEOUT / SECOND)
+        until = yield from forgotten_until(self._log)
+        results = yield from gather(
+            [self._evidence(one, max(server.created, until.get(name, 0.0))) for name, one in others.items()],
+            SWEEP_TIMEOUT / SECOND,
+        )
         named = dict(zip(others, results, strict=True))
         if failed := {name: describe([one.error]) for name, one in named.items() if isinstance(one, Failed)}:
             return failed
@@ -181,7 +198,7 @@ class LossCheck:
                 # An id has the time of its start in whole milliseconds.
                 if outcome is Outcome.COMMITTED and gtid.began > created - 0.001:
                     committed.setdefault(gtid, []).append(name)
-        for gtid in (yield from self._missing(list(committed))):
+        for gtid in (yield from self._missing(committed)):
             stored = yield from self._log.read(gtid)
             # An abort needs no second report of its commit, or of a branch that was committed against it.
             if stored is not None and (self._name in stored.heuristic or stored.heuristic.keys() >= {*committed[gtid]}):
@@ -191,5 +208,5 @@ class LossCheck:
                 for name, (prepared, _) in evidence.items()
                 if gtid in prepared or name in committed[gtid]
             ]
-            record = DecisionRecord(gtid, Decision.COMMIT, branches, (yield from now()), by, "restored from a witness")
+            record = DecisionRecord(gtid, Decision.COMMIT, branches, (yield from now()), by, RESTORED)
             yield from self._restore(record, True)

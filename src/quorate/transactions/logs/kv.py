@@ -5,7 +5,6 @@ compared with. The transaction's own writes to the store may be attached to that
 vote, its writes and the decision are one entry of one log.
 """
 
-import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -223,23 +222,6 @@ class KvLog:
         for at in range(0, len(gtids), _CHUNK):
             writes = [delete(of(gtid)) for gtid in gtids[at : at + _CHUNK] for of in (self.key, self._settled_key)]
             yield from self._call("forget", self._store.commit, [], writes)
-
-    def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
-        key = self.prefix + "sweep"
-        item: Item | None = yield from self._call("last sweep", self._store.get, key)
-        if item is not None and json.loads(item.value)[0] <= now < json.loads(item.value)[0] + every:
-            return False
-        revision = 0 if item is None else item.modified
-        try:
-            yield from self._call(
-                "claim the sweep",
-                self._store.commit,
-                [modified_at(key, revision)],
-                [put(key, json.dumps([now, by]).encode())],
-            )
-        except ConflictError:
-            return False
-        return True
 
     def registers(self, participant: str) -> Flow[Sequence[Register]]:
         prefix = decisions.register_prefix_of(self.prefix, participant)

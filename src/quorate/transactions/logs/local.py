@@ -1,7 +1,7 @@
 """A decision log in one file, for a single machine and for tests. Processes that share the file use a file lock.
 
 The file is a sequence of entries, each ``u32 length, u32 CRC-32 of the rest, u8 kind, u64 flushed, body``. An entry is
-a record, the removal of one, a register, or a cell (the file's identity, the horizon, or the last sweep). Zeros are
+a record, the removal of one, a register, or a cell (the file's identity or the horizon). Zeros are
 preallocated after the entries, because a flush that does not change the file's size takes half the time. Concurrent
 decisions of several threads share one write and one flush (group commit). A file that consists mostly of obsolete
 entries is rewritten, and replaces the old one.
@@ -18,7 +18,6 @@ flushed, the file is corrupt.
 import base64
 import errno
 import fcntl
-import json
 import os
 import stat
 import struct
@@ -39,7 +38,7 @@ from quorate.transactions.protocol.records import VERSION, DecisionRecord, is_se
 
 _HEAD = struct.Struct(">II")
 _KIND = struct.Struct(">BQ")
-_RECORD, _REMOVE, _HORIZON, _SWEEP, _IDENTITY, _REGISTER = range(1, 7)
+_RECORD, _REMOVE, _HORIZON, _IDENTITY, _REGISTER = 1, 2, 3, 5, 6
 ENTRY_MAX = 2 << 20
 _REWRITE_BYTES = 4 << 20
 _PREALLOCATE_BYTES = 1 << 20
@@ -75,7 +74,6 @@ class LocalLog:
         self._registers: dict[str, tuple[int, bytes]] = {}
         """The version and the entry's body of each register, by ``<space>/<participant>/<name>``."""
         self._horizon = 0.0
-        self._swept = (0.0, "")
         self._lock = threading.Lock()
         self._pending: deque[_PendingDecision] = deque()
         self._flushing = threading.Condition(threading.Lock())
@@ -236,15 +234,6 @@ class LocalLog:
             if self._mostly_obsolete():
                 self._rewrite()
 
-    def claim_sweep(self, by: str, now: float, every: float) -> bool:
-        with self._locked():
-            self._catch_up()
-            last, _ = self._swept
-            if last <= now < last + every:
-                return False
-            self._append([(_SWEEP, json.dumps([now, by]).encode(), None)])
-            return True
-
     def registers(self, participant: str) -> Sequence[Register]:
         prefix = f"{self._space}/{participant}/"
         with self._locked():
@@ -330,7 +319,7 @@ class LocalLog:
         self._settled.clear()
         self._sizes.clear()
         self._registers.clear()
-        self._horizon, self._swept = 0.0, (0.0, "")
+        self._horizon = 0.0
         self._at = self._preallocated = self._durable = self._live_bytes = 0
 
     def _catch_up(self) -> None:
@@ -441,9 +430,6 @@ class LocalLog:
             self._identity = body.decode()
         elif kind == _HORIZON:
             self._horizon = max(self._horizon, float(body))
-        elif kind == _SWEEP:
-            time, by = json.loads(body)
-            self._swept = (float(time), str(by))
 
     def _unlist(self, name: str) -> None:
         if name in self._unsettled:
@@ -535,9 +521,10 @@ class LocalLog:
         for kind, body in [
             (_IDENTITY, self._identity.encode()),
             (_HORIZON, repr(self._horizon).encode()),
-            (_SWEEP, json.dumps(self._swept).encode()),
             *[(_RECORD, found if isinstance(found, bytes) else found.pack()) for found in self._records.values()],
             *[(_REGISTER, body) for _, body in registers.values()],
+            # Damage to the last entry passes for a torn write, so that one must be redundant.
+            (_IDENTITY, self._identity.encode()),
         ]:
             # The whole file is flushed before another process can see it.
             data += _packed(kind, len(data), body)

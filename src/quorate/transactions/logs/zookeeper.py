@@ -5,7 +5,6 @@ The layout is::
     /quorate/txn/<space>/d/<bucket>/<gtid>    the record; one of 256 buckets, by the CRC-32 of the id
     /quorate/txn/<space>/f/<a>/<b>/<c>/<gtid>    the record once it is settled, by the digits of its start
     /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
-    /quorate/txn/<space>/sweep                the time and the coordinator of the last sweep
     /quorate/txn/<space>/r/<participant>/<name>    a register: its version as 8 bytes, and its value
 
 A decision is one multi: create the record, if the horizon still has the version that the deadline was compared with.
@@ -25,7 +24,6 @@ deletes the originals: a decision either fails on the original or on the horizon
 stays until the record is deleted, and gets every amendment. A record that is unsettled again is in both places.
 """
 
-import json
 import struct
 import zlib
 from collections.abc import Callable, Sequence
@@ -361,29 +359,6 @@ class ZooKeeperLog:
             if refused.code != Code.BAD_VERSION:
                 raise EnsembleError(f"the horizon cannot be raised: {describe_rejection(change[0], refused)}")
 
-    def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
-        """Return True if this coordinator may sweep now. If the response is lost, this sweep is skipped.
-
-        Args:
-            by: The coordinator's name.
-            now: The time, in seconds since the Unix epoch.
-            every: The minimum time between two sweeps, in seconds.
-        """
-        path = self.root + "/sweep"
-        (found,) = yield from self._synced("last sweep", get(path))
-        if isinstance(found, Rejection):
-            yield from self._see_horizon()
-            (found,) = yield from self._synced("last sweep", get(path))
-        if isinstance(found, Rejection):
-            raise EnsembleError(f"the last sweep cannot be read: {describe_rejection(check(path), found)}")
-        value, stat = found
-        last = json.loads(value)[0]
-        if last <= now < last + every:
-            return False
-        claim = [replace(path, json.dumps([now, by]).encode(), stat.version)]
-        refused = yield from self._call("claim the sweep", self.ensemble.multi, claim)
-        return refused is None
-
     def registers(self, participant: str) -> Flow[Sequence[Register]]:
         parent = f"{self.root}/r/{participant}"
         (listed,) = yield from self._read_latest("list registers", children(parent))
@@ -487,7 +462,6 @@ class ZooKeeperLog:
         whole = [
             create(self.root),
             create(self.root + "/horizon", b"0.0"),
-            create(self.root + "/sweep", json.dumps([0.0, ""]).encode()),
             create(self.root + "/d"),
             *[create(f"{self.root}/d/{number:02x}") for number in range(_BUCKETS)],
         ]

@@ -452,7 +452,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return {gtid: Outcome.COMMITTED for gtid in gtids if gtid is not None and gtid.space == space}
 
     def _expired(self, before: float, space: str) -> str:
-        """Return the query for the keys of the space's witness rows that are no longer needed.
+        """Return the query for the keys of this participant's witness rows in the space that are no longer needed.
 
         These are the rows with a deadline before ``before``, and those of one-phase commits, which have no decision,
         once they are old by the server's clock.
@@ -462,7 +462,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """
         return (
             f"SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {literal(f'q.{space}.')} "
-            f"AND gtrid < {literal(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
+            f"AND gtrid < {literal(f'q.{space}/')} AND branch = {literal(self.name)} "
+            f"AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
             f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_RETENTION // SECOND}) * 1000) "
             f"LIMIT {TIDY_ROWS}"
         )

@@ -94,9 +94,6 @@ class DecisionLog(Protocol):
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Any:
         """Raise the horizon to ``horizon`` (seconds since the Unix epoch), and then delete these records."""
 
-    def claim_sweep(self, by: str, now: float, every: float) -> Any:
-        """Return True if coordinator ``by`` should sweep now, because none has in the last ``every`` seconds."""
-
     def registers(self, participant: str) -> Any:
         """Return a sequence of the participant's ``Register``, ordered by name.
 

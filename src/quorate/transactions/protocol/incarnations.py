@@ -6,6 +6,9 @@ Such a server may lack branches that it has committed, or list them as prepared 
 - After a change, all retained COMMIT decisions are checked again.
 - A decision is deleted only after that check, and after the server's synchronous replicas have confirmed its commits.
 - A prepared branch is not presumed aborted if its decision may have been deleted under an earlier incarnation.
+
+Services with different participants may share a log, and any of them raises its horizon. So the horizon says nothing
+about one participant. The register also has, for participants of every kind, how far their decisions were deleted.
 """
 
 import json
@@ -36,12 +39,14 @@ class Server:
         cursor: The id up to which the decisions are checked against it, or None if all of them are.
         forgotten: Decisions and outcomes up to this time may have been deleted.
         doubtful: The value of ``forgotten`` when the incarnation last changed.
+        orphan: The deadline of the oldest orphan that is prepared there, or None.
     """
 
     incarnation: str = ""
     cursor: str | None = None
     forgotten: float = 0.0
     doubtful: float = 0.0
+    orphan: float | None = None
 
 
 class Findings:
@@ -164,7 +169,7 @@ def deletable(
     foreign: Container[Gtid],
     unreachable: dict[str, str],
 ) -> Flow[list[DecisionRecord]]:
-    """Return those of the old ``records`` that no participant can need again, and note that they will be deleted.
+    """Return those of the old ``records`` that no ``participants`` need again, and note that they will be deleted.
 
     ``foreign`` has the prepared transactions of other logs. A participant that fails is added to ``unreachable``.
     """
@@ -174,9 +179,7 @@ def deletable(
     version, servers = yield from _read(log)
     if any(one.name not in servers or servers[one.name].cursor is not None for one in queried):
         return []
-    # Only a coordinator that has a participant can tell whether it still needs a decision.
-    absent = servers.keys() - participants.keys()
-    found = [record for record in records if not any(branch.participant in absent for branch in record.branches)]
+    found = list(records)
     results = yield from gather([_confirmed(one) for one in queried], SWEEP_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
@@ -190,11 +193,15 @@ def deletable(
         if deadlines:
             before = min(deadlines) - _MARGIN / SECOND
             found = [record for record in found if record.gtid.deadline < before]
-    if not found or not queried:
-        return found
-    last = max(record.gtid.deadline for record in found)
-    for participant in queried:
-        servers[participant.name].forgotten = max(servers[participant.name].forgotten, last)
+    if not found:
+        return []
+    deadlines_by_name = dict.fromkeys(participants, max(record.gtid.deadline for record in found))
+    for record in found:
+        for name in record.participants - participants.keys():
+            deadlines_by_name[name] = max(deadlines_by_name.get(name, 0.0), record.gtid.deadline)
+    for name, deadline in sorted(deadlines_by_name.items()):
+        server = servers.setdefault(name, Server())
+        server.forgotten = max(server.forgotten, deadline)
     return found if (yield from _write(log, version, servers)) else []
 
 
@@ -203,6 +210,23 @@ def _confirmed(participant: ReplicatedParticipant) -> Flow[tuple[list[Gtid], str
     listed: Listed = yield from invoke(f"sweep {participant.name}: recover", participant, participant.recover)
     yield from invoke(f"sweep {participant.name}: confirm", participant, participant.confirm)
     return [one.branch.gtid for one in listed if one.branch is not None], (yield from _incarnation(participant))
+
+
+def forgotten_until(log: DecisionLog) -> Flow[dict[str, float]]:
+    """Return the deadline up to which the decisions that name a participant may have been deleted, by participant."""
+    _, servers = yield from _read(log)
+    return {name: server.forgotten for name, server in servers.items()}
+
+
+def share_orphans(log: DecisionLog, oldest: Mapping[str, float | None]) -> Flow[list[float]]:
+    """Store the deadline of the oldest orphan at each of these participants, and return those of all participants."""
+    while True:
+        version, servers = yield from _read(log)
+        changed = [name for name, deadline in oldest.items() if servers.get(name, Server()).orphan != deadline]
+        for name in changed:
+            servers.setdefault(name, Server()).orphan = oldest[name]
+        if not changed or (yield from _write(log, version, servers)):
+            return [server.orphan for server in servers.values() if server.orphan is not None]
 
 
 def may_have_forgotten(participant: Participant, log: DecisionLog, gtid: Gtid) -> Flow[bool]:

@@ -14,6 +14,8 @@ from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Branch
 
 VERSION = 1
+RESTORED = "restored from a witness"
+"""The reason of a COMMIT that a sweep has written again, with the branches at its own participants."""
 _JSON = json.JSONEncoder(separators=(",", ":"))
 
 
@@ -79,6 +81,15 @@ class DecisionRecord:
     def settled(self) -> bool:
         """True if neither recovery nor an operator has anything left to do."""
         return self.done and not self.waits_for_operator
+
+    @property
+    def participants(self) -> set[str]:
+        """The names of the participants that have a branch or a heuristic outcome in the record."""
+        return {branch.participant for branch in self.branches} | self.heuristic.keys()
+
+    def excludes(self, participant: str) -> bool:
+        """Return True if this is a COMMIT that was decided without the participant's vote."""
+        return self.decision is Decision.COMMIT and self.reason != RESTORED and self.branch(participant) is None
 
     def branch(self, participant: str) -> Branch | None:
         for branch in self.branches:

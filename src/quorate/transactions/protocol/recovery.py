@@ -17,6 +17,7 @@ Safety depends only on the compare-and-set and the horizon. Clocks determine onl
 records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
 """
 
+import math
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
@@ -42,6 +43,7 @@ from quorate.transactions.protocol.timings import (
     GRACE,
     RESOLVED_RETENTION,
     RETENTION,
+    RETIRED_AFTER,
     SWEEP_TIMEOUT,
     UNKNOWN_AFTER,
 )
@@ -216,7 +218,7 @@ def _end(part: EnlistedBranch, prepared: Prepared, time: float, context: _Contex
     # ``released`` is checked second, because a transaction is added to it before ``holds`` turns false.
     if its_coordinator_ends_it or gtid.text in context.released:
         return False
-    if record.decision is Decision.COMMIT and record.branch(part.name) is None:
+    if record.excludes(part.name):
         what = "prepared, though the decision does not name it"
         yield from _report_heuristic(record, part.name, what, context.known, context.log, context.report)
         return False
@@ -397,7 +399,11 @@ def _none_committed(
     """
     if len(listed) != len(participants) or any(record.gtid in left for left in listed.values()):
         return False
-    followed = True
+    # A coordinator that has these participants must check them.
+    absent = [branch.participant for branch in record.branches if branch.participant not in participants]
+    for name in absent:
+        yield from _report_unknown(record, name, Outcome.UNKNOWN, report)
+    followed = not absent
     for name, participant in participants.items():
         if name in record.heuristic:
             report.add_heuristic(record.gtid, name, record.heuristic[name])
@@ -439,6 +445,7 @@ def _forget(
 ) -> Flow[None]:
     """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
     time = yield from now()
+    orphans = yield from incarnations.share_orphans(log, _oldest_orphans(participants, report))
     expired = yield from _expired(log, time - keep)
     if expired:
         # A horizon in the future would abort every transaction until then.
@@ -447,6 +454,9 @@ def _forget(
     partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_ENROLLMENT]
     before = min([time - keep, *partial])
     expired = [record for record in expired if record.gtid.deadline < before and not _kept_for_operators(record, time)]
+    # Only a coordinator that has a participant can tell whether it still needs a decision.
+    retired = time - keep - RETIRED_AFTER / SECOND
+    expired = [one for one in expired if one.participants <= participants.keys() or one.gtid.deadline < retired]
     foreign = {gtid for gtid, why in report.orphaned.items() if why == UNKNOWN_ENROLLMENT}
     expired = yield from incarnations.deletable(participants, log, expired, foreign, report.unreachable)
     old = [record.gtid for record in expired]
@@ -465,7 +475,7 @@ def _forget(
         records: Sequence[DecisionRecord] = yield from invoke("sweep log: records again", log, log.records)
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
     # An orphan's own log, or an operator, still needs the outcomes of its other branches.
-    horizon = min([horizon, *[gtid.deadline for gtid in report.orphaned]])
+    horizon = min([horizon, *[gtid.deadline for gtid in report.orphaned], *[at for at in orphans if at >= retired]])
     for participant in tidying:
         (tidied,) = yield from gather(
             [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)],
@@ -476,6 +486,17 @@ def _forget(
             report.unreachable.setdefault(
                 participant.name, f"its outcomes of old transactions cannot be deleted: {why}"
             )
+
+
+def _oldest_orphans(participants: Mapping[str, Participant], report: SweepReport) -> dict[str, float | None]:
+    """Return the deadline of the oldest orphan at each participant. None means that it is known to have none."""
+    # The commit that makes a transaction an orphan may be at a participant that is unreachable.
+    oldest: dict[str, float | None] = {} if report.unreachable else dict.fromkeys(participants)
+    deadlines = {gtid.text: gtid.deadline for gtid in report.orphaned}
+    for text, name, _ in report.in_doubt:
+        if text in deadlines:
+            oldest[name] = min(deadlines[text], oldest.get(name) or math.inf)
+    return oldest
 
 
 def _expired(log: DecisionLog, before: float) -> Flow[list[DecisionRecord]]:

@@ -37,6 +37,8 @@ RETENTION: Final = 1 * MINUTE  # Far above the time limits of a commit after its
 """The default of ``keep``: the time after its deadline for which a finished decision is kept."""
 RESOLVED_RETENTION: Final = 7 * DAY  # A week for people to look into the case.
 """The time for which a decision is kept after an operator has acknowledged its heuristic outcome."""
+RETIRED_AFTER: Final = 7 * DAY  # Kafka's default retention, after which its witnesses are gone too.
+"""The time beyond ``keep`` for which a sweep preserves the evidence that only another service can evaluate."""
 UNKNOWN_AFTER: Final = 1 * MINUTE  # Several sweeps, each of which tries to end that session.
 """The time after its deadline for which a participant may be unsure of an outcome, such as while a session ends."""
 AHEAD_MAX: Final = 1 * MINUTE  # As much as CLOCK_SKEW_MAX allows.
