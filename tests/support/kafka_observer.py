@@ -57,6 +57,19 @@ class Observer:
         wait_until(known, TIMEOUT_S, f"{key} has a coordinator")
         return self.cluster.node(found["node_id"])
 
+    def leader_of(self, topic: str, partition: int) -> Node:
+        """Return the running leader of a partition."""
+        leaders: list[Node] = []
+
+        def elected() -> bool:
+            (found,) = self._ask(self._running[0], "Metadata", 9, topics=[{"name": topic}])["topics"]
+            numbers = [row["leader_id"] for row in found["partitions"] if row["partition_index"] == partition]
+            leaders[:] = [node for node in self._running if node.number in numbers]
+            return bool(leaders)
+
+        wait_until(elected, TIMEOUT_S, f"{topic}-{partition} has a leader")
+        return leaders[0]
+
     def create_internal_topics(self) -> None:
         for kind in (_GROUP, _TRANSACTION):
             self.coordinator_of("any", kind)
@@ -142,10 +155,10 @@ class Observer:
                     left.discard(message.partition())
         return records
 
-    def offsets(self, groups: Sequence[str], topic: str) -> list[int]:
-        """Return each group's committed offset of the topic's first partition, or 0, once none is pending."""
+    def offsets(self, groups: Sequence[str], topic: str, partition: int = 0) -> list[int]:
+        """Return each group's committed offset of a partition, or 0, once none is pending."""
         found: dict[str, int] = {}
-        topics = [{"name": topic, "partition_indexes": [0]}]
+        topics = [{"name": topic, "partition_indexes": [partition]}]
 
         def stable() -> bool:
             wanted = [{"group_id": group, "topics": topics} for group in groups]

@@ -17,9 +17,11 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from confluent_kafka.cimpl import NewTopic
 from tests.support.decisions import decide_only
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
+from tests.support.kafka_observer import Observer
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
+from quorate.common.time_units import SECOND
 from quorate.transactions import AbortedError, ConfigurationError, HeuristicOutcomeError, Kafka
 from quorate.transactions import Coordinator as AsyncCoordinator
 from quorate.transactions.admin.operator import Operator
@@ -176,6 +178,30 @@ def sweep(shop: Shop) -> Any:
 
     wait_until(served, TIMEOUT, "a sweep reaches Kafka")
     return reports[-1]
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", [OURS, APACHE])
+def test_no_batch_is_lost_on_new_topics(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new leader may reject a producer's first batch, and would accept its second one if that were in flight too."""
+    if kind == APACHE and (reason := why_no_apache()):
+        pytest.skip(reason)
+    monkeypatch.setattr(client, "BATCH_BYTES", 1)
+    monkeypatch.setattr(client, "_NEW_TOPIC_TIMEOUT", round(TIMEOUT * SECOND))
+    values = [str(number).encode() for number in range(20)]
+    settings = SETTINGS | ({"quorate.safeguards": "false"} if kind == OURS else {})
+    with Cluster(kind, tmp_path / kind, 3, settings) as cluster, ExitStack() as stack:
+        shop = Shop(cluster, tmp_path / "decisions", stack)
+        coordinator = shop.coordinator()
+        for topic in itertools.islice(_names, 70):
+            shop.admin.create_topics([NewTopic(topic, PARTITIONS, 3)])[topic].result(TIMEOUT)
+            with coordinator.transaction() as tx:
+                for value in values:
+                    tx.enlist("events").send(topic, value, key="key")
+            cluster.wait_for_topic(topic)
+            Observer(cluster).wait_for_markers()
+            assert [value for _, value in Observer(cluster).read_committed(topic, range(PARTITIONS))] == values
 
 
 def test_records_arrive_as_sent(shop: Shop) -> None:

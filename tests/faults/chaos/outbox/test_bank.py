@@ -2,6 +2,7 @@
 
 The tellers, the relays in them and beside them, the consumers, the database and three brokers are killed and frozen.
 Afterwards each account's statement must equal its entries in the ledger, which holds the committed transfers in order.
+The brokers are Apache's, or ours without their safeguards.
 QUORATE_CHAOS_SEED selects the random faults, and QUORATE_CHAOS_SECONDS sets their duration (default 60).
 """
 
@@ -23,27 +24,33 @@ from confluent_kafka.admin import AdminClient
 from tests.faults.chaos.outbox import programs
 from tests.faults.chaos.outbox.programs import ACCOUNTS, BEFORE_DELETING, BEFORE_SENDING, GROUP, TOPIC, TRAPS, book, sql
 from tests.support import soaking
-from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
+from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
+from tests.support.kafka_observer import Observer
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate import outbox
 from quorate.common.time_units import SECOND
-from quorate.outbox.relay import _LEASE
-from quorate.testing import Kafka, KafkaService, Member
+from quorate.outbox.core.timings import LEASE
 
 TIMEOUT_S = 180.0
+PARTITIONS = 3
+BROKER_SETTINGS = {
+    "group.min.session.timeout.ms": str(programs.SESSION_TIMEOUT_MS),
+    "min.insync.replicas": "2",
+    "offsets.topic.num.partitions": "3",
+}
 PROGRESS = 10
 """The number of entries that must reach the statements after a fault."""
 Entry = tuple[int, str, int]
 """An account, a unique id, and an amount."""
-Target = ServerProcess | Postgres | XaServer | Member
+Target = ServerProcess | Postgres | XaServer | Node
 
 
 class Bank:
     """The running programs and servers."""
 
-    def __init__(self, task: programs.Task, database: Postgres | XaServer, kafka: KafkaService) -> None:
+    def __init__(self, task: programs.Task, database: Postgres | XaServer, kafka: Observer) -> None:
         self.task, self.database, self.kafka = task, database, kafka
         self.folder = Path(task.folder)
         command = [sys.executable, "-m", programs.__name__]
@@ -63,11 +70,13 @@ class Bank:
             return results[-1]
 
     def wait_for(self, condition: str, *values: object) -> None:
-        """Wait until an SQL condition is true. Fail if a program has ended by itself."""
+        """Wait until an SQL condition is true. Fail if a program or a broker has ended by itself."""
 
         def is_true() -> bool:
             for program in self.programs:
                 assert program.alive or program in self._killed, program.output()[-3000:]
+            for node in self.kafka.cluster.nodes:
+                assert node.process.alive or node in self._killed, node.log()[-3000:]
             connection.rollback()
             return bool(sql(connection, f"select {condition}", *values)[0][0])
 
@@ -83,7 +92,7 @@ class Bank:
         self.wait_for(f"count(*) >= {PROGRESS} from ledger join statements using (entry) where ledger.number > {last}")
 
     def wait_for_one_consumer(self) -> None:
-        admin = AdminClient({"bootstrap.servers": self.kafka.hosts})
+        admin = AdminClient({"bootstrap.servers": self.kafka.cluster.bootstrap})
 
         def members() -> int:
             return len(admin.describe_consumer_groups([GROUP], request_timeout=TIMEOUT_S)[GROUP].result().members)
@@ -115,7 +124,7 @@ class Bank:
     @contextmanager
     def frozen(self, target: Target) -> Iterator[None]:
         with ExitStack() as stack:
-            if isinstance(target, Member):
+            if isinstance(target, Node):
                 target.pause()
                 stack.callback(target.resume)
             else:
@@ -136,18 +145,29 @@ class Bank:
 
     # ---- The check
 
+    def consumed_records(self) -> list[Entry]:
+        """Return the topic's records, once the consumers have committed their offsets."""
+        self.kafka.cluster.serving()
+        records = self.kafka.read_committed(TOPIC, range(PARTITIONS))
+        counts = Counter(partition for partition, _ in records)
+
+        def consumed() -> bool:
+            return all(self.kafka.offsets([GROUP], TOPIC, partition)[0] >= counts[partition] for partition in counts)
+
+        wait_until(consumed, TIMEOUT_S, "the consumers reach the end of the topic")
+        return [tuple(json.loads(value)) for _, value in records]
+
     def check(self) -> str:
         """Stop the transfers, compare the statements and the topic with the ledger, and return a summary."""
         with closing(self.task.connect()) as connection:
             for account in range(ACCOUNTS + 1):
                 sql(connection, "select id from accounts where id = %s for update", account)
             self.wait_for("count(*) = 0 from quorate_outbox")
-            self.kafka.wait_for_group(GROUP, TOPIC, timeout=TIMEOUT_S)
+            records = self.consumed_records()
             ledger, statements = (
                 self.query(f"select account, entry, amount from {table} order by number")
                 for table in ("ledger", "statements")
             )
-            records = [tuple(json.loads(record.value or b"")) for record in self.kafka.records(TOPIC)]
             balances = dict(self.query("select id, balance from accounts"))
         compare("the statements", statements, ledger)
         compare("the first copies in the topic", list(dict.fromkeys(records)), ledger)
@@ -190,20 +210,23 @@ def compare(name: str, found: Sequence[Entry], ledger: Sequence[Entry]) -> None:
 
 
 @contextmanager
-def running_bank(kind: str, folder: Path, bug: str = "") -> Iterator[Bank]:
+def running_bank(kind: str, brokers: str, folder: Path, bug: str = "") -> Iterator[Bank]:
     if reason := why_no_postgres() if kind == "postgresql" else why_no_mariadb():
+        pytest.skip(reason)
+    if brokers == APACHE and (reason := why_no_apache()):
         pytest.skip(reason)
     with ExitStack() as stack:
         database = Postgres(folder / kind) if kind == "postgresql" else xa_server(folder / kind)
         stack.enter_context(database)
-        brokers = Kafka(3, config={"group.min.session.timeout.ms": programs.SESSION_TIMEOUT_MS})
-        kafka = stack.enter_context(running_cluster(kafka=brokers)).kafka
-        kafka.create_topic(TOPIC, 3, 3)
+        settings = BROKER_SETTINGS | ({"quorate.safeguards": "false"} if brokers == OURS else {})
+        cluster = stack.enter_context(Cluster(brokers, folder / brokers, 3, settings))
+        kafka = Observer(cluster)
+        kafka.create_topic(TOPIC, PARTITIONS)
         if isinstance(database, Postgres):
             parameters: dict[str, Any] = {"conninfo": database.conninfo}
         else:
             parameters = {**database.parameters, "ssl_disabled": True}
-        bank = Bank(programs.Task(database.url, parameters, kafka.hosts, str(folder), bug), database, kafka)
+        bank = Bank(programs.Task(database.url, parameters, cluster.bootstrap, str(folder), bug), database, kafka)
         columns = "(number serial primary key, account int, entry char(32), amount int)"
         bank.query(
             *outbox.ddl(kind),
@@ -256,8 +279,11 @@ def one_of_each_fault(bank: Bank) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kind", ["postgresql", pytest.param("mariadb", marks=pytest.mark.soak)])
-def test_each_transfer_takes_effect_once_and_in_order(kind: str, tmp_path: Path, report: list[str]) -> None:
-    with running_bank(kind, tmp_path) as bank:
+@pytest.mark.parametrize("brokers", [OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
+def test_each_transfer_takes_effect_once_and_in_order(
+    kind: str, brokers: str, tmp_path: Path, report: list[str]
+) -> None:
+    with running_bank(kind, brokers, tmp_path) as bank:
         one_of_each_fault(bank)
         report.append(bank.check())
         assert bank.duplicates
@@ -270,7 +296,7 @@ def test_each_transfer_takes_effect_once_and_in_order(kind: str, tmp_path: Path,
     [("cursor", "lost"), ("early_delete", "lost"), ("newest_first", "out of order"), ("no_inbox", "repeated")],
 )
 def test_a_planted_bug_is_detected(bug: str, failure: str, tmp_path: Path) -> None:
-    with running_bank("postgresql", tmp_path, bug) as bank:
+    with running_bank("postgresql", OURS, tmp_path, bug) as bank:
         one_of_each_fault(bank)
         with pytest.raises(AssertionError, match=f"the statements: .* {failure}"):
             bank.check()
@@ -280,14 +306,15 @@ def test_a_planted_bug_is_detected(bug: str, failure: str, tmp_path: Path) -> No
 @pytest.mark.chaos
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_random_faults(kind: str, tmp_path: Path, report: list[str]) -> None:
+@pytest.mark.parametrize("brokers", [OURS, APACHE])
+def test_random_faults(kind: str, brokers: str, tmp_path: Path, report: list[str]) -> None:
     seed = soaking.seed("QUORATE_CHAOS_SEED")
     report.append(f"QUORATE_CHAOS_SEED={seed}")
     chance, faults = random.Random(seed), 0
-    with running_bank(kind, tmp_path) as bank:
+    with running_bank(kind, brokers, tmp_path) as bank:
         end = time.monotonic() + soaking.seconds(float(os.environ.get("QUORATE_CHAOS_SECONDS", "60")))
         while time.monotonic() < end:
-            candidates: list[Target] = [*bank.programs, bank.database, bank.database, *bank.kafka.members]
+            candidates: list[Target] = [*bank.programs, bank.database, bank.database, *bank.kafka.cluster.nodes]
             targets = chance.sample(candidates, chance.randint(1, 4))
             if chance.random() < 0.5:
                 targets.append(bank.trap_relay(chance.choice(TRAPS)))
@@ -296,6 +323,6 @@ def test_random_faults(kind: str, tmp_path: Path, report: list[str]) -> None:
                     stack.enter_context(chance.choice([bank.killed, bank.frozen])(target))
                     faults += 1
                     time.sleep(chance.uniform(0, 0.3))
-                time.sleep(chance.choice([0, 0.2, 1.5]) * _LEASE / SECOND)
+                time.sleep(chance.choice([0, 0.2, 1.5]) * LEASE / SECOND)
             bank.make_progress()
         report.append(f"{faults} faults, {bank.check()}")
