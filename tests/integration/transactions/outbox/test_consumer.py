@@ -35,6 +35,8 @@ from quorate.errors import UsageError
 from quorate.outbox.consumer import loop
 from quorate.outbox.consumer.transactions import resolved
 
+pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
+
 ALL = [*POSTGRES_KINDS, *MYSQL_KINDS]
 BROKER = {
     "group.min.session.timeout.ms": "500",
@@ -121,7 +123,6 @@ def shop(kind: str, hosts: str, request: pytest.FixtureRequest, monkeypatch: pyt
 # ---- The handler
 
 
-@pytest.mark.filterwarnings("ignore:Duplicate entry")
 @kinds("psycopg", "async url", "async url mysql")
 def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: Shop) -> None:
     calls: list[outbox.Event] = []
@@ -227,7 +228,6 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
 # ---- The database
 
 
-@pytest.mark.filterwarnings("ignore:Duplicate entry")
 @kinds("url mysql", "asyncpg", "sessions psycopg")
 def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "_REPLAY_INTERVAL", 10**15)  # Its commits would meet the proxy first.
