@@ -19,7 +19,7 @@ import logging
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -45,6 +45,12 @@ _DEFAULTS: Final = {
 _PLAIN: Final = {"enable.idempotence": False}
 """After an error, an idempotent producer stops all partitions until each of its requests has a response."""
 _GAPLESS: Final = {"enable.idempotence": True, "enable.gapless.guarantee": True, "message.timeout.ms": 0}
+_ROUTES: Final[dict[Route, dict[str, int]]] = {
+    Route.SHARED: {},
+    # Records then wait in the producer, where they form batches, and not as many small requests at a slow broker.
+    Route.QUARANTINE: {"max.in.flight": 5},
+    Route.UNBATCHED: {"batch.num.messages": 1},
+}
 _RESERVED: Final = (
     "acks", "default.topic.config", "delivery.report.only.error", "enable.gapless.guarantee",
     "message.send.max.retries", "queuing.strategy", "request.required.acks", "retries", "transactional.id",
@@ -58,11 +64,25 @@ _ERRORS_OF_A_BATCH: Final = (
 _SHORT_SERIES: Final = 3
 _FLUSH: Final = 2 * MILLISECOND
 """A thread can wait for only one producer at a time."""
+_PRODUCERS_MAX: Final = 32
+"""Each has a thread for each broker. Further topics in quarantine share their producers."""
+_IDLE_MAX: Final = 60 * SECOND
+_PURGE_TIMEOUT: Final = 1 * SECOND
 
 
 class _Kind(NamedTuple):
     route: Route
     gapless: bool
+    topic: str | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Channel:
+    """A producer, and the transfers that wait for it, the oldest first."""
+
+    producer: Any
+    used_at: float
+    transfers: dict["_Transfer", None] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
@@ -70,8 +90,8 @@ class _Transfer:
     """A series in flight."""
 
     series: Series
-    producer: Any = None
-    """The producer of the latest step."""
+    channel: _Channel | None = None
+    """The channel of the latest step."""
     sent: int = 0
     sent_at: float = 0.0
     acknowledged: int = 0
@@ -89,9 +109,7 @@ class Publisher:
         self._prefix = topic_prefix
         self._settings = _checked(settings)
         self._may_pipeline = str(settings.get("enable.idempotence")).lower() not in ("false", "f", "0")
-        self._producers: dict[_Kind, Any] = {}
-        self._transfers: dict[_Kind, dict[_Transfer, None]] = {}
-        """The transfers that wait for each producer, the oldest first."""
+        self._channels: dict[_Kind, _Channel] = {}
         self._ready: list[_Transfer] = []
         """The transfers whose step has ended."""
         try:
@@ -103,12 +121,12 @@ class Publisher:
         self._timeout = int(self._settings["message.timeout.ms"]) * MILLISECOND / SECOND
 
     def close(self) -> None:
-        for kind in list(self._producers):
+        for kind in list(self._channels):
             self._discard(kind, Failure("the relay has stopped"))
 
     @property
     def idle(self) -> bool:
-        return not (self._ready or any(self._transfers.values()))
+        return not (self._ready or any(channel.transfers for channel in self._channels.values()))
 
     def send(self, batch: Iterable[Series]) -> None:
         for series in batch:
@@ -116,8 +134,10 @@ class Publisher:
 
     def poll(self) -> list[SeriesOutcome]:
         """Wait for a few milliseconds, unless nothing is in flight. This also runs callbacks, such as ``oauth_cb``."""
-        for kind in list(self._producers):
-            self._flush(kind)
+        waiting = [channel for channel in self._channels.values() if channel.transfers]
+        latest = max(waiting, key=lambda channel: channel.used_at, default=None)
+        for kind, channel in list(self._channels.items()):
+            self._flush(kind, _FLUSH / SECOND if channel is latest else 0)
         ready, self._ready = self._ready, []
         outcomes = []
         for transfer in ready:
@@ -127,49 +147,54 @@ class Publisher:
                 self._send_step(transfer)
         return outcomes
 
-    def _open(self, kind: _Kind) -> Any:
-        if kind not in self._producers:
-            settings = self._settings | (_GAPLESS if kind.gapless else _PLAIN)
-            if kind.route is Route.UNBATCHED:
-                settings["batch.num.messages"] = 1
-            self._producers[kind], self._transfers[kind] = self._library.Producer(settings), {}
-        return self._producers[kind]
+    def _open(self, kind: _Kind) -> _Channel:
+        if kind.route is Route.SHARED or (kind not in self._channels and len(self._channels) >= _PRODUCERS_MAX):
+            kind = kind._replace(topic=None)
+        if kind not in self._channels:
+            settings = self._settings | (_GAPLESS if kind.gapless else _PLAIN) | _ROUTES[kind.route]
+            self._channels[kind] = _Channel(self._library.Producer(settings), time.monotonic())
+        return self._channels[kind]
 
-    def _flush(self, kind: _Kind) -> None:
-        waiting = self._transfers[kind]
+    def _flush(self, kind: _Kind, seconds: float) -> None:
+        channel, now = self._channels[kind], time.monotonic()
         try:
-            self._producers[kind].flush(_FLUSH / SECOND if waiting else 0)
+            channel.producer.flush(seconds)
         except self._library.KafkaException as error:
             self._discard(kind, _failure(error.args[0]))
             return
-        if kind.gapless and waiting and 0 < self._timeout < time.monotonic() - next(iter(waiting)).sent_at:
-            self._discard(kind, Failure(f"no response within {self._timeout:g} s"))
+        if oldest := next(iter(channel.transfers), None):
+            if kind.gapless and 0 < self._timeout < now - oldest.sent_at:
+                self._discard(kind, Failure(f"no response within {self._timeout:g} s"))
+        elif kind.route is not Route.SHARED and now - channel.used_at > _IDLE_MAX / SECOND:
+            self._discard(kind, Failure("the producer was idle"))
 
     def _discard(self, kind: _Kind, failure: Failure) -> None:
         """Drop a producer, and fail the series that wait for it."""
-        producer = self._producers.pop(kind)
+        channel = self._channels.pop(kind)
+        # An unserved callback refers to the channel. The garbage collector cannot see that cycle.
+        producer, channel.producer = channel.producer, None
         with suppress(self._library.KafkaException):
             producer.poll(0)
-        for transfer in list(self._transfers[kind]):
-            self._end_step(kind, transfer, failure)
+        for transfer in list(channel.transfers):
+            self._end_step(channel, transfer, failure)
         with suppress(self._library.KafkaException):
             producer.purge()
-            producer.flush(0)
+            producer.flush(_PURGE_TIMEOUT / SECOND)
 
     def _send_step(self, transfer: _Transfer) -> None:
         events, first = transfer.series.events, transfer.sent
-        kind = _Kind(transfer.series.route, self._may_pipeline and len(events) > _SHORT_SERIES and first > 0)
-        end = len(events) if kind.gapless and transfer.producer is self._producers.get(kind) else first + 1
+        gapless = self._may_pipeline and len(events) > _SHORT_SERIES and first > 0
         try:
-            transfer.producer = producer = self._open(kind)
+            channel = self._open(_Kind(transfer.series.route, gapless, events[0].key[0]))
+            end = len(events) if gapless and transfer.channel is channel else first + 1
             for index in range(first, end):
                 event = events[index]
-                producer.produce(
+                channel.producer.produce(
                     self._prefix + event.key[0],
                     event.payload,
                     _encoded(event.key[1]),
                     headers=_headers(event),
-                    on_delivery=partial(self._on_report, kind, transfer, index),
+                    on_delivery=partial(self._on_report, channel, transfer, index),
                 )
                 transfer.sent += 1
         except (BufferError, ValueError, self._library.KafkaException) as error:
@@ -179,24 +204,25 @@ class Publisher:
                 transfer.failure = Failure(_failure(error.args[0]).text if is_kafka_error else str(error))
                 self._ready.append(transfer)
                 return
-        transfer.sent_at = time.monotonic()
-        self._transfers[kind][transfer] = None
+        transfer.channel = channel
+        transfer.sent_at = channel.used_at = time.monotonic()
+        channel.transfers[transfer] = None
 
-    def _on_report(self, kind: _Kind, transfer: _Transfer, index: int, error: Any, message: Any) -> None:
+    def _on_report(self, channel: _Channel, transfer: _Transfer, index: int, error: Any, message: Any) -> None:
         if transfer.failure:
             return
         if error is not None:
-            self._end_step(kind, transfer, _failure(error))
+            self._end_step(channel, transfer, _failure(error))
         elif (offset := message.offset()) is None or offset < 0 or index != transfer.acknowledged:
-            self._end_step(kind, transfer, Failure("the producer has reported no offset"))
+            self._end_step(channel, transfer, Failure("the producer has reported no offset"))
         else:
             transfer.acknowledged += 1
             if transfer.acknowledged == transfer.sent:
-                self._end_step(kind, transfer, None)
+                self._end_step(channel, transfer, None)
 
-    def _end_step(self, kind: _Kind, transfer: _Transfer, failure: Failure | None) -> None:
+    def _end_step(self, channel: _Channel, transfer: _Transfer, failure: Failure | None) -> None:
         transfer.failure = failure
-        del self._transfers[kind][transfer]
+        del channel.transfers[transfer]
         self._ready.append(transfer)
 
 

@@ -21,6 +21,8 @@ from quorate.outbox.dialects import POSTGRESQL
 _PAGE_BYTES: Final = 4 << 20
 _SCAN_MAX: Final = 1_000_000
 """The sequence numbers that one statement skips. A scan of a huge backlog would time out again and again."""
+_LIST_MAX: Final = 500
+"""MariaDB turns a list of 1,000 values into a subquery, and then scans the table."""
 _SERVER_TIMEOUT: Final = 25 * SECOND
 """It is shorter than the client's, so that a server that works names the cause."""
 _KEY_COLUMNS: Final = ("aggregatetype", "aggregateid")
@@ -139,12 +141,15 @@ class Table(ABC):
         return SurveyResult(writers, last or 0, text(source))
 
     def delete(self, events: Sequence[Row]) -> None:
-        condition, *parameters = self._among(events)
-        self.execute(f"{self._DELETE} where {condition}", *parameters)
+        self._change(events, self._DELETE)
 
     def record_error(self, events: Sequence[Row], error: str) -> None:
-        condition, *parameters = self._among(events)
-        self.execute(f"update quorate_outbox set error = %s where {condition}", error, *parameters)
+        self._change(events, "update quorate_outbox set error = %s", error)
+
+    def _change(self, events: Sequence[Row], statement: str, *values: object) -> None:
+        for start in range(0, len(events), _LIST_MAX):
+            condition, *parameters = self._among(events[start : start + _LIST_MAX])
+            self.execute(f"{statement} where {condition}", *values, *parameters)
 
     def take_lease(self, holder: str, seconds: float) -> bool:
         """Take or renew the lease, unless another relay holds it."""

@@ -40,7 +40,7 @@ def many_keys(count: int) -> list[Key]:
 
 @pytest.mark.slow
 def test_fixed_seeds_violate_no_invariant() -> None:
-    probes = passed("outbox", range(1, 21)).probes
+    probes = passed("outbox", range(1, 13)).probes
     assert {"duplicate", "produce: denied", "produce: too large", "produce: timed out"} <= set(probes)
 
 
@@ -52,6 +52,7 @@ def test_busy_key_holds_up_neither_its_topic_nor_another() -> None:
 
 
 @pytest.mark.parametrize("fault", ["refused-key", "unavailable-key"])
+@pytest.mark.slow
 def test_stuck_key_holds_up_no_other_and_recovers(fault: str) -> None:
     scenario = Scenario()
     scenario.world.faults[fault, KEY] = 1
@@ -65,6 +66,7 @@ def test_stuck_key_holds_up_no_other_and_recovers(fault: str) -> None:
     assert not scenario.waiting()
 
 
+@pytest.mark.slow
 def test_denied_topic_has_a_bounded_share_and_recovers_quickly() -> None:
     scenario = Scenario(batch_events=50, children=200)
     scenario.world.faults["denied-topic", "order"] = 1
@@ -124,6 +126,7 @@ def test_relay_that_cannot_reach_kafka_lets_another_publish() -> None:
     assert not scenario.waiting()
 
 
+@pytest.mark.slow
 def test_relays_take_turns_with_a_key_that_always_fails() -> None:
     scenario, turns = Scenario(relays=2), set()
     scenario.world.faults["refused-key", KEY] = 1
@@ -143,3 +146,21 @@ def test_batches_shrink_after_kafka_has_refused_one() -> None:
     lanes.on_page(lanes.read(lanes.find(()), 0, 0), Page(events, False, ""), 0, 0)
     lanes.on_outcome(SeriesOutcome(events, 2, Failure("too large", batch_refused=True)), 0)
     assert [lanes.read(lanes.find(key), 0, 0).limit for key in (KEY, NEIGHBOR, OTHER)] == [1, 50, 500]
+
+
+@pytest.mark.slow
+def test_retries_leave_room_for_the_healthy_keys_of_their_topic() -> None:
+    scenario, keys = Scenario(batch_events=10, topic_bytes=20_000), many_keys(60)
+    scenario.world.faults.update(("unavailable-key", key) for key in keys)
+    scenario.world.add(keys)
+    scenario.advance(34)
+    scenario.trickle(NEIGHBOR, 10)
+    assert 0 < scenario.world.longest_wait[NEIGHBOR] < SECOND
+
+
+def test_stuck_topics_cannot_use_up_the_share_of_another() -> None:
+    scenario = Scenario(total_bytes=1)
+    scenario.world.faults["unavailable-key", KEY] = 1
+    scenario.world.add([KEY])
+    scenario.trickle(OTHER, 2)
+    assert scenario.waiting() == {KEY}

@@ -33,8 +33,10 @@ class Limits(NamedTuple):
     batch_events: int = 500
     children: int = 2000
     """The lanes of one topic's keys, or of topics."""
-    topic_bytes: int = 8 << 20
+    topic_bytes: int = 32 << 20
+    """The bytes of one topic that are in flight. Retries get a quarter."""
     total_bytes: int = 64 << 20
+    """Beyond this, each topic gets only one batch."""
 
 
 class Lane:
@@ -118,11 +120,12 @@ class Lanes:
 
     def due_at(self, lane: Lane) -> int | None:
         """Return the time of the lane's next read, or None if it has to wait for Kafka."""
-        limits = self._limits
-        if lane.in_flight or len(lane.children) >= limits.children or self.bytes_in_flight >= limits.total_bytes:
+        if lane.in_flight or len(lane.children) >= self._limits.children:
             return None
-        if lane.path and self._topic_bytes[lane.path[0]] >= limits.topic_bytes:
-            return None
+        if lane.path and (used := self._topic_bytes[lane.path[0]]):
+            share = self._limits.topic_bytes // (4 if lane.failure else 1)
+            if used >= share or self.bytes_in_flight >= self._limits.total_bytes:
+                return None
         if lane.failures > 1 and not (topic := self._topic(lane)).retry_credit:
             return max(lane.read_at, topic.retry_at)
         return lane.read_at

@@ -94,7 +94,7 @@ class Route(Enum):
 
     SHARED = auto()
     QUARANTINE = auto()
-    """For a topic that has been slow or has failed."""
+    """Connections of its own, for a topic that has been slow or has failed."""
     UNBATCHED = auto()
     """For an event of a batch that Kafka has refused because of one of its records."""
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -99,3 +100,29 @@ def test_without_idempotence_events_are_sent_one_at_a_time(kafka: KafkaService, 
     with kafka.faults.error("Produce", "MESSAGE_TOO_LARGE", topic=topic, skip=4):
         check(kafka, topic, publish(kafka, topic, "a", {"enable.idempotence": "false"}))
     assert len([one for one in kafka.requests() if one.operation == "InitProducerId"]) <= len(before)
+
+
+def test_quarantined_topics_have_their_own_connections(kafka: KafkaService, topic: str) -> None:
+    """A slow topic makes the others of its connection slow, so they all enter the quarantine."""
+    kafka.create_topic(slow := uuid4().hex, 1, 1)
+    outcomes: list[SeriesOutcome] = []
+    with (
+        kafka.faults.delay("Produce", 600_000, topic=slow, times=0) as rule,
+        closing(Publisher({"bootstrap.servers": kafka.hosts}, "")) as publisher,
+    ):
+        for name in slow, topic:
+            publisher.send([Series([Row(1, "id", (name, "a"), 0)], Route.QUARANTINE)])
+            rule.wait()
+        while not outcomes:
+            outcomes = publisher.poll()
+    assert [(one.events[0].key[0], one.failure) for one in outcomes] == [(topic, None)]
+
+
+def test_producers_are_bounded_and_released(kafka: KafkaService, topic: str) -> None:
+    with (
+        patch.multiple("quorate.outbox.publisher", _PRODUCERS_MAX=3, _IDLE_MAX=0),
+        closing(Publisher({"bootstrap.servers": kafka.hosts}, topic)) as publisher,
+    ):
+        publisher.send(Series([Row(1, "id", (name, "a"), 0)], Route.QUARANTINE) for name in "abcd")
+        assert len(publisher._channels) == 4
+        until(lambda: not publisher.poll() and len(publisher._channels) == 2, "only the shared ones remain", TIMEOUT_S)

@@ -189,3 +189,16 @@ def test_postgresql_reads_a_batch_without_scanning_the_backlog(postgres: Databas
             "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = 'quorate_outbox'::regclass"
         )
     assert rows < 2000
+
+
+def test_large_changes_wait_for_no_open_transaction(mysql: Database) -> None:
+    """MariaDB turns a list of 1,000 values into a subquery, and then scans the table."""
+    mysql.add("order", *[(1, None)] * 1100)
+    with table_of(mysql) as table, mysql.connect() as writer:
+        outbox.add(writer, "order", 1, "created", "open")
+        table.execute("set innodb_lock_wait_timeout = 1")
+        events = table.read(ALL._replace(limit=2000)).events
+        table.record_error(events, "timed out")
+        table.delete(events)
+        writer.commit()
+    assert mysql.payloads() == ["open"]
