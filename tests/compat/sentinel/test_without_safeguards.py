@@ -47,16 +47,15 @@ def old_master_gets_a_write(sentinel: Address, servers: list[Address]) -> object
     # The old master is demoted after four of these periods.
     execute(sentinel, "SENTINEL", "DEBUG", "PUBLISH-PERIOD", NEVER_MS)
     new = fail_over(sentinel, old)
-
-    def polls() -> int:
-        return int(execute(old, "INFO", "commandstats")["cmdstat_info"]["calls"])
-
-    # Without the calls of ``polls`` itself, this counts the sentinel's chances to demote the server.
-    seen = [polls()]
+    calls: list[int] = []
 
     def polled() -> bool:
-        seen.append(polls())
-        return seen[-1] - seen[0] - len(seen) >= 3
+        """Count the INFO calls other than ours. Each is a chance for the sentinel to demote the server."""
+        info = execute(old, "INFO", "commandstats")
+        if isinstance(info, RedisError):  # A demotion closes the connections.
+            return False
+        calls.append(info["cmdstat_info"]["calls"])
+        return calls[-1] - calls[0] - len(calls) >= 3
 
     wait_until(polled, TIMEOUT_S, "the sentinel has polled the old master")
     acknowledged = execute(old, "SET", "late", 1) is True
@@ -84,7 +83,7 @@ def preferred_replica_is_empty(sentinel: Address, servers: list[Address]) -> obj
     return execute(fail_over(sentinel, old), "EXISTS", "key")
 
 
-@pytest.mark.parametrize("safeguards", [False, True])
+@pytest.mark.parametrize("safeguards", [False, pytest.param(True, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("scenario", [old_master_gets_a_write, preferred_replica_is_empty])
 def test_only_the_safeguards_differ_from_redis_sentinel(
     scenario: Callable[[Address, list[Address]], object], safeguards: bool, recording: Recording, tmp_path: Path
