@@ -4,9 +4,10 @@ import itertools
 import sys
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,17 +22,30 @@ from tests.support.kafka import APACHE, TIMEOUT_S, Cluster, why_no_apache
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate import outbox
+from quorate.outbox.consumer.event import from_message
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
 
 PARTITIONS = 5
 KEYS = [(kind, key) for kind in ("order", "Bank_account.v-2") for key in ("1", "007", "true", "a b", "订单", "é🙂")]
 TYPES = ("Order.Paid", "created", "已付款", "12", '{"a": "b"}')
-PAYLOADS = (None, "", '{"b":  1.0, "a": null}', "null", 'Grüße, 世界 🙂\n\\"', "".join(map(str, range(6000))), "plain")
+PAYLOADS = (
+    *(None, "", '{"b":  1.0, "a": null}', "null", 'Grüße, 世界 🙂\n\\"'),
+    *("".join(map(str, range(6000))), bytes(range(256))),
+)
+TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+HEADERS: tuple[dict[str, str], ...] = (
+    {},
+    {"traceparent": TRACEPARENT},
+    {"traceparent": TRACEPARENT, "tracestate": "a=1,b=2", "tenant": "007"},
+    {"租户": 'é🙂\n\\"', "empty": ""},
+)
 
 
 class Record(NamedTuple):
-    headers: list[tuple[str, bytes]]
+    """A record, as the handler of our consumer sees it."""
+
+    headers: Mapping[str, str]
     value: bytes | None
 
 
@@ -58,10 +72,11 @@ class Shop:
         (kind, key), event_type, payload = next(self._events)
         outbox.add(connection, kind, key, "rolled back", payload)
         connection.rollback()
-        event_id = outbox.add(connection, kind, key, event_type, payload)
+        headers = HEADERS[self.commits % len(HEADERS)]
+        event_id = outbox.add(connection, kind, key, event_type, payload, headers=headers)
         connection.commit()
-        headers = [("id", str(event_id).encode()), ("type", event_type.encode())]
-        value = None if payload is None else payload.encode()
+        headers = {"id": str(event_id), "type": event_type, **headers}
+        value = payload.encode() if isinstance(payload, str) else payload
         self.committed[f"outbox.event.{kind}", key.encode()].append(Record(headers, value))
         self.commits += 1
 
@@ -70,7 +85,7 @@ class Shop:
             return
         is_new = inbox.record(connection, message)
         connection.commit()
-        key, record = (message.topic(), message.key()), Record(message.headers(), message.value())
+        key, record = (message.topic(), message.key()), Record(from_message(message).headers, message.value())
         self.partitions[key].add(message.partition())
         if is_new:
             self.applied[key].append(record)
@@ -184,3 +199,54 @@ def test_consumers_do_not_notice_the_switch(database: Postgres | MySQL, tmp_path
     assert all(record in shop.committed[key] for key, record in shop.duplicates)
     assert all(len(partitions) == 1 for partitions in shop.partitions.values()), shop.partitions
     assert len(set().union(*shop.partitions.values())) > 1
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+def test_a_quiet_outbox_holds_back_the_wal_only_by_default(database: Postgres, tmp_path: Path) -> None:
+    with (
+        Cluster(APACHE, tmp_path / "kafka") as kafka,
+        Connect(tmp_path / "connect", kafka.bootstrap, database) as worker,
+        psycopg.connect(database.conninfo, autocommit=True) as connection,
+    ):
+
+        def column(sql: str, *parameters: object) -> list[Any]:
+            return [row[0] for row in connection.execute(sql, parameters)]
+
+        def start(name: str, changed: Mapping[str, str]) -> None:
+            worker.create(name, {"slot.name": name, "publication.name": name, "topic.prefix": name, **changed})
+
+        def is_released(position: str) -> bool:
+            connection.execute("checkpoint")  # A slot can only restart at certain records, such as this one.
+            slots = column("select slot_name from pg_replication_slots where restart_lsn > %s", position)
+            assert "by_default" not in slots
+            return "documented" in slots
+
+        for statement in *outbox.ddl("postgresql"), "create database other":
+            connection.execute(statement)
+        worker.wait_until_serving()
+        start("documented", {})
+        start("by_default", {"lsn.flush.mode": "connector", "heartbeat.interval.ms": "0"})
+        streaming = "select pid from pg_stat_replication where state = 'streaming'"
+        wait_until(lambda: len(column(streaming)) == 2, TIMEOUT_S, "both connectors stream")
+        with connection.transaction():
+            outbox.add(connection, "order", 1, "created", "the last event")
+        for name in "postgres", "other":
+            with psycopg.connect(database.conninfo, dbname=name) as busy:
+                busy.execute("create table busy as select generate_series(1, 200000)")
+            released = partial(is_released, *column("select pg_current_wal_lsn()"))
+            wait_until(released, 240, "a slot releases the WAL")
+
+        # The slot can now be ahead of the offset that Kafka Connect has stored.
+        for name in "by_default", "documented":
+            worker.delete(name)
+        wait_until(lambda: not column(streaming), TIMEOUT_S, "both connectors stop")
+        with connection.transaction():
+            outbox.add(connection, "order", 1, "created", "during the restart")
+        start("documented", {})
+        with closing(confluent_kafka.Consumer({"bootstrap.servers": kafka.bootstrap, "group.id": "shop"})) as consumer:
+            consumer.assign([confluent_kafka.TopicPartition("outbox.event.order", 0, confluent_kafka.OFFSET_BEGINNING)])
+            wait_until(
+                lambda: any(message.value() == b"during the restart" for message in consumer.consume(10, 0.1)),
+                TIMEOUT_S,
+                "the connector resumes",
+            )
