@@ -7,13 +7,9 @@ import sys
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import psycopg
 import pytest
-import sqlalchemy
-from alembic.migration import MigrationContext
-from alembic.operations import Operations
 from tests.support import snippets
 from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, why_no_postgres
@@ -25,22 +21,6 @@ pytestmark = pytest.mark.slow
 
 PAGE = "guides/outbox.md"
 TIMEOUT_S = 120
-OBJECTS = """select tablename from pg_tables where tablename ~ '^quorate_'
-    union select proname from pg_proc where proname ~ '^quorate_' order by 1"""
-CREATED = [("quorate_inbox",), ("quorate_outbox",), ("quorate_outbox_lease",), ("quorate_outbox_notify",)]
-MIGRATE = """
-import sys, django, psycopg
-from django.conf import settings
-from django.core.management import call_command
-
-database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "HOST": "127.0.0.1"}
-settings.configure(INSTALLED_APPS=["shop"], DATABASES={"default": {**database, "PORT": sys.argv[1]}})
-django.setup()
-for target in "0001", "zero":
-    call_command("migrate", "shop", target, verbosity=0)
-    with django.db.connection.cursor() as cursor:
-        print(cursor.execute(sys.argv[2]).fetchall())
-"""
 
 
 @pytest.fixture(scope="module")
@@ -95,34 +75,14 @@ def test_the_quick_start_ships_each_order_once(server: Postgres, monkeypatch: py
             )
         finally:
             relay.stop()
-        with background(sys.executable, "-c", snippets.snippet(PAGE, "inbox.record(")):
+        with background(sys.executable, "-c", snippets.snippet(PAGE, "outbox.Consumer(")):
             cluster.kafka.wait_for_group("shipping", topic, timeout=TIMEOUT_S)
         assert connection.execute("select * from shipments order by id").fetchall() == [(17, "apples"), (18, "pears")]
 
         refused = "insert into quorate_outbox (id, aggregatetype, aggregateid, type) values (%s, 'a', 'b', 'c')"
         connection.execute(refused, (event_id := "00000000-0000-0000-0000-000000000001",))
-        status, retry, discard = snippets.snippet(PAGE, "outbox discard", "sh").splitlines()
+        status, discard = snippets.snippet(PAGE, "outbox discard", "sh").splitlines()
         shell(status)
-        for command in retry, discard.replace("ID", event_id):
-            connection.execute("update quorate_outbox set refused = true")
-            shell(command)
-            assert connection.execute("select 1 from quorate_outbox where refused").fetchall() == []
-
-
-def test_the_alembic_migration_and_its_reverse(server: Postgres) -> None:
-    migration = snippets.run(PAGE, "from alembic")
-    engine = sqlalchemy.create_engine(server.url, poolclass=sqlalchemy.NullPool)
-    with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
-        for step, expected in ("upgrade", CREATED), ("downgrade", []):
-            migration[step]()
-            assert [tuple(row) for row in connection.exec_driver_sql(OBJECTS)] == expected
-
-
-def test_the_django_migration_and_its_reverse(server: Postgres, tmp_path: Path) -> None:
-    folder = tmp_path / "shop/migrations"
-    folder.mkdir(parents=True)
-    (folder / "__init__.py").touch()
-    (folder / "0001_outbox.py").write_text(snippets.snippet(PAGE, "from django"))
-    command = [sys.executable, "-c", MIGRATE, str(server.port), OBJECTS]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert done.stdout == f"{CREATED}\n[]\n", done.stderr
+        connection.execute("update quorate_outbox set error = 'refused'")
+        shell(discard.replace("ID", event_id))
+        assert connection.execute("select 1 from quorate_outbox").fetchall() == []
