@@ -124,9 +124,11 @@ def _outcome(tx: Transaction, work: Callable[[], None]) -> str:
     return "committed"
 
 
-def transfer(coordinator: Coordinator, task: Task, refused: bool = False) -> dict[str, str]:
+def transfer(
+    coordinator: Coordinator, task: Task, refused: bool = False, timeout: float | None = None
+) -> dict[str, str]:
     """Move money, and set the group's offset to the number of transfers. Return the outcome by the transfer's name."""
-    tx = coordinator.transaction()
+    tx = coordinator.transaction(timeout)
 
     def work() -> None:
         count = _record(tx, task, tx.gtid, AMOUNT)
@@ -248,7 +250,8 @@ def run(task: Task, reach: Callable[[Point], None]) -> dict[str, str]:
         until(lambda: _connected(coordinator), "the databases are reachable", TIMEOUT_S)
         outcomes: dict[str, str] = {}
         while list(outcomes.values()).count("committed") < task["before"]:
-            outcomes |= transfer(coordinator, task)
+            # On a busy machine, no transfer may commit within the task's own timeout.
+            outcomes |= transfer(coordinator, task, timeout=TIMEOUT_S)
         if task["before"]:
             # The participant leaves an id alone for 20 ms after its commit.
             time.sleep(0.03)
