@@ -23,7 +23,8 @@ class Connect:
             connector, self._config = "postgres", json.loads(documented)
         else:
             connector, self._config = "mysql", json.loads(documented.replace("public.", "test."))
-            del self._config["database.dbname"]
+            for name in "database.dbname", "heartbeat.interval.ms", "heartbeat.action.query":
+                del self._config[name]
             self._config |= json.loads(snippet("guides/outbox.md", "MySqlConnector", "json"))
             self._config |= {"database.user": "tester", "schema.history.internal.kafka.bootstrap.servers": bootstrap}
         self._config["database.port"] = str(database.port)
@@ -37,6 +38,7 @@ class Connect:
             "key.converter": "org.apache.kafka.connect.json.JsonConverter",
             "value.converter": "org.apache.kafka.connect.json.JsonConverter",
             "offset.storage.file.filename": folder / "offsets",
+            "offset.flush.interval.ms": 10_000,  # A slot advances only then. The default is a minute.
             "plugin.path": plugins,
             # By default, a worker scans all classes, which doubles its memory.
             "plugin.discovery": "service_load",

@@ -225,7 +225,7 @@ def test_a_quiet_outbox_holds_back_the_wal_only_by_default(database: Postgres, t
             connection.execute(statement)
         worker.wait_until_serving()
         start("documented", {})
-        start("by_default", {"lsn.flush.mode": "connector", "heartbeat.interval.ms": "0"})
+        start("by_default", {"heartbeat.interval.ms": "0"})
         streaming = "select pid from pg_stat_replication where state = 'streaming'"
         wait_until(lambda: len(column(streaming)) == 2, TIMEOUT_S, "both connectors stream")
         with connection.transaction():
@@ -236,7 +236,7 @@ def test_a_quiet_outbox_holds_back_the_wal_only_by_default(database: Postgres, t
             released = partial(is_released, *column("select pg_current_wal_lsn()"))
             wait_until(released, 240, "a slot releases the WAL")
 
-        # The slot can now be ahead of the offset that Kafka Connect has stored.
+        # Another remedy, lsn.flush.mode=connector_and_driver, makes the connector fail at this restart.
         for name in "by_default", "documented":
             worker.delete(name)
         wait_until(lambda: not column(streaming), TIMEOUT_S, "both connectors stop")
