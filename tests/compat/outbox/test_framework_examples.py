@@ -39,7 +39,7 @@ class Example(NamedTuple):
         subprocess.run(["sh", "-ec", commands], cwd=self.folder, check=True, timeout=TIMEOUT_S)
 
 
-EXAMPLES = [
+DJANGO, FASTAPI = [
     Example(
         "django_outbox", "shop_shipment", "python manage.py makemigrations --check; python manage.py migrate shop zero"
     ),
@@ -47,7 +47,7 @@ EXAMPLES = [
 ]
 
 
-@pytest.fixture(params=EXAMPLES, ids=lambda example: example.name)
+@pytest.fixture(params=[DJANGO, FASTAPI], ids=lambda example: example.name)
 def example(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Example:
     monkeypatch.setenv("PATH", os.path.dirname(sys.executable), prepend=os.pathsep)
     monkeypatch.setenv("PYTHONPATH", PACKAGES)
@@ -79,6 +79,9 @@ def test_unit_test_needs_no_server(example: Example) -> None:
     example.run(example.commands()[1])
 
 
+@pytest.mark.parametrize(
+    "example", [pytest.param(DJANGO, marks=pytest.mark.soak), FASTAPI], indirect=True, ids=lambda example: example.name
+)
 def test_each_order_is_shipped_once(example: Example, database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     (port,), contested, unanswered = free_ports(1), uuid4(), uuid4()
 
