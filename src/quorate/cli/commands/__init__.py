@@ -117,7 +117,6 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "outbox ddl postgresql",
             "outbox relay --database postgresql://localhost/shop --bootstrap-server localhost:9092",
             "outbox status --database postgresql://localhost/shop",
-            "outbox retry --all",
             "outbox discard ID",
         ),
         "backup": (
