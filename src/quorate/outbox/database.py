@@ -5,7 +5,7 @@ known to affect only the application's driver, or is refused. An ignored one cou
 """
 
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 from urllib.parse import parse_qs, unquote, unquote_to_bytes, urlsplit
@@ -58,8 +58,22 @@ class Database(NamedTuple):
     """A parsed address. Its connections are in autocommit mode."""
 
     dialect: Dialect
-    connect: Callable[[], Any]
+    driver_call: partial[Any]
+    """The driver's ``connect``, with its arguments."""
+    setup: Sequence[object]
+    """The first statements of each connection."""
     error: type[Exception]
+
+    def connect(self) -> Any:
+        connection = self.driver_call()
+        try:
+            with connection.cursor() as cursor:
+                for statement in self.setup:
+                    cursor.execute(statement)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
 
 def parse_database(address: DatabaseAddress) -> Database:
@@ -177,7 +191,7 @@ def _postgresql(options: dict[str, Any]) -> Database:
         psycopg.connect, psycopg.conninfo.make_conninfo("", **options), autocommit=True, prepare_threshold=None
     )
     setup = [sql.SQL("set role {}").format(sql.Identifier(role))] if role else []
-    return Database(POSTGRESQL, partial(_connect, connect, setup), psycopg.Error)
+    return Database(POSTGRESQL, connect, setup, psycopg.Error)
 
 
 def _mysql(options: dict[str, Any]) -> Database:
@@ -207,7 +221,7 @@ def _mysql(options: dict[str, Any]) -> Database:
     )
     # At a higher level, the relay's statements would lock the gaps into which the application inserts.
     setup = ["set session transaction isolation level read committed"]
-    return Database(MYSQL, partial(_connect, connect, setup), pymysql.Error)
+    return Database(MYSQL, connect, setup, pymysql.Error)
 
 
 def _mysql_tls(options: dict[str, Any]) -> dict[str, Any]:
@@ -219,15 +233,3 @@ def _mysql_tls(options: dict[str, Any]) -> dict[str, Any]:
     if not options.get("ssl_ca") or ("ssl_key" in options and not options.get("ssl_cert")):
         raise UsageError("the database's address has incomplete TLS options, expected ssl_ca, and ssl_cert for ssl_key")
     return {**options, "ssl_verify_cert": True, "ssl_verify_identity": mode == "VERIFY_IDENTITY"}
-
-
-def _connect(connect: Callable[[], Any], setup: Sequence[object]) -> Any:
-    connection = connect()
-    try:
-        with connection.cursor() as cursor:
-            for statement in setup:
-                cursor.execute(statement)
-    except BaseException:
-        connection.close()
-        raise
-    return connection

@@ -22,6 +22,9 @@ class Dialect(NamedTuple):
     """A template for the seconds since a time."""
     insert_new: str
     """A template for an insert that skips an existing key. It waits for a transaction that is inserting that key."""
+    limit_lock_wait: str
+    """A statement that saves the limit on waiting for a lock, and sets it to one second."""
+    restore_lock_wait: str
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -71,6 +74,9 @@ POSTGRESQL: Final = Dialect(
     interval="{} * interval '1 microsecond'",
     age="extract(epoch from statement_timestamp() - {})",
     insert_new="insert into {} on conflict do nothing returning 1",
+    limit_lock_wait="select set_config('lock_timeout', '1s', true) "
+    "from set_config('quorate.lock_timeout', current_setting('lock_timeout'), true)",
+    restore_lock_wait="select set_config('lock_timeout', current_setting('quorate.lock_timeout'), true)",
 )
 
 MYSQL: Final = Dialect(
@@ -118,6 +124,8 @@ MYSQL: Final = Dialect(
     age="timestampdiff(microsecond, {}, utc_timestamp(6)) / 1e6",
     # With "on duplicate key", the count of rows would depend on a flag of the connection.
     insert_new="insert ignore into {}",
+    limit_lock_wait="set @quorate_lock_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1",
+    restore_lock_wait="set innodb_lock_wait_timeout = @quorate_lock_wait",
 )
 
 SQLITE: Final = POSTGRESQL._replace(
@@ -161,6 +169,8 @@ SQLITE: Final = POSTGRESQL._replace(
     interval="{} / 86400e6",
     age="(julianday('now') - {}) * 86400",
     insert_new="insert into {} on conflict do nothing",
+    limit_lock_wait="select 1",  # The driver always has a limit.
+    restore_lock_wait="select 1",
 )
 """For an application's unit tests. No relay runs on it, but it has all tables, so that one migration fits all."""
 

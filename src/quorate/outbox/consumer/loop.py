@@ -210,7 +210,7 @@ class Consumer(_Loop):
         async def call(method: Callable[..., Any], *arguments: object) -> Any:
             return method(*arguments)
 
-        with _on_sigterm(self.stop), suppress(StopIteration):
+        with _SIGTERM.calling(self.stop, ends_process=False), suppress(StopIteration):
             self._consume(call).send(None)
             raise AssertionError("the blocking consumer has suspended")
 
@@ -235,7 +235,7 @@ class AsyncConsumer(_Loop):
     async def run(self) -> None:
         """Consume until ``stop``, or until a cancellation, which rolls the current event back. See ``Consumer.run``.
 
-        If SIGTERM has no handler, it still ends the process, but only after this consumer has stopped.
+        If SIGTERM has no handler, it still ends the process, but only after the main thread's consumers have stopped.
         """
         thread, task = ThreadPoolExecutor(1, "quorate-consumer"), asyncio.current_task()
 
@@ -247,28 +247,45 @@ class AsyncConsumer(_Loop):
             return result
 
         try:
-            with _on_sigterm(self.stop) as signals:
+            with _SIGTERM.calling(self.stop, ends_process=True):  # The application's other tasks would run on.
                 await self._consume(call)
         finally:
             thread.shutdown(wait=False)
-        if signals:
-            signal.raise_signal(signal.SIGTERM)  # The application's other tasks would otherwise run on.
 
 
-@contextmanager
-def _on_sigterm(stop: Callable[[], None]) -> Iterator[list[int]]:
-    """Call ``stop`` at the first SIGTERM, unless the application handles that signal. Yield the received signals."""
-    received: list[int] = []
+class _Sigterm:
+    """Stops the main thread's consumers at the first SIGTERM, unless the application handles that signal."""
 
-    def handle(number: int, _: object) -> None:
+    def __init__(self) -> None:
+        self._stops: list[Callable[[], None]] = []
+        self._is_received = False
+
+    @contextmanager
+    def calling(self, stop: Callable[[], None], *, ends_process: bool) -> Iterator[None]:
+        if threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        if not self._stops:
+            self._is_received = False
+            if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+                signal.signal(signal.SIGTERM, self._handle)
+        self._stops.append(stop)
+        if self._is_received:
+            stop()
+        try:
+            yield
+        finally:
+            self._stops.remove(stop)
+            if not self._stops and signal.getsignal(signal.SIGTERM) == self._handle:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if ends_process and self._is_received and not self._stops:
+            signal.raise_signal(signal.SIGTERM)
+
+    def _handle(self, number: int, _: object) -> None:
         signal.signal(number, signal.SIG_DFL)
-        received.append(number)
-        stop()
+        self._is_received = True
+        for stop in self._stops:
+            stop()
 
-    if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, handle)
-    try:
-        yield received
-    finally:
-        if signal.getsignal(signal.SIGTERM) is handle:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+_SIGTERM: Final = _Sigterm()

@@ -7,6 +7,7 @@ Source: "PostgreSQL Error Codes", and the error references of MySQL and MariaDB.
 """
 
 from collections.abc import Iterator
+from traceback import walk_tb
 from typing import Final
 
 _SQLSTATES: Final = (
@@ -53,6 +54,9 @@ def is_missing_savepoint(error: BaseException) -> bool:
 
 
 def _is_outage(error: BaseException) -> bool:
+    if isinstance(error, TimeoutError):
+        # Only its origin tells asyncpg's command_timeout from a timeout of another service.
+        return any(frame.f_globals.get("__package__") == "asyncpg" for frame, _ in walk_tb(error.__traceback__))
     code = _code(error)
     if isinstance(code, str):
         return code.startswith(_SQLSTATES)

@@ -88,7 +88,16 @@ class Processor:
         return from_json(found.values[0]) if found.rows else None
 
     async def _claim(self, transaction: Transaction, event: Event, is_replay: bool) -> bool:
-        """Return whether the event is still to be handled. Other instances then wait for this transaction."""
+        """Return whether the event is still to be handled. Other instances then wait for this transaction.
+
+        The wait is short, or a frozen instance would stop all our partitions. After an error, the connection is closed.
+        """
+        await self._execute(transaction, lambda dialect: Statement(dialect.limit_lock_wait, ()))
+        is_claimed = await self._lock(transaction, event, is_replay)
+        await self._execute(transaction, lambda dialect: Statement(dialect.restore_lock_wait, ()))
+        return is_claimed
+
+    async def _lock(self, transaction: Transaction, event: Event, is_replay: bool) -> bool:
         if not is_replay:
             record = self._inbox.record_async if self._is_async else self._inbox.record
             return bool(await resolved(record(transaction.connection, event.id)))
@@ -134,9 +143,12 @@ class Processor:
 
     async def _run(self, transaction: Transaction, sql: str, *parameters: object) -> Result:
         """Run a statement whose first parameter is the group."""
+        statement = Statement(sql, (self._group, *parameters), returns_rows=sql.startswith("select"))
+        return await self._execute(transaction, lambda _: statement)
 
-        def steps(_: Dialect) -> Steps[Result]:
-            return (yield Statement(sql, (self._group, *parameters), returns_rows=sql.startswith("select")))
+    async def _execute(self, transaction: Transaction, statement: Callable[[Dialect], Statement]) -> Result:
+        def steps(dialect: Dialect) -> Steps[Result]:
+            return (yield statement(dialect))
 
         if self._is_async:
             return await connections.run_async(transaction.connection, steps)

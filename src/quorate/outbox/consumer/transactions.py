@@ -19,6 +19,7 @@ _SQLALCHEMY: Final = {"sqlalchemy.Engine", "sqlalchemy.sessionmaker"}
 _ASYNC_SQLALCHEMY: Final = {"sqlalchemy.AsyncEngine", "sqlalchemy.async_sessionmaker"}
 _DRIVERS: Final = {"psycopg.Connection", "pymysql.Connection"}
 _ASYNC_DRIVERS: Final = {"aiomysql.Connection", "asyncpg.Connection", "psycopg.AsyncConnection"}
+_POOLS: Final = {"aiomysql.Pool", "psycopg_pool.BasePool"}
 
 
 class Transaction(NamedTuple):
@@ -41,9 +42,9 @@ class Transactions:
         self.begin: Callable[[], AbstractAsyncContextManager[Transaction]]
         classes = _classes(database)
         if isinstance(database, str):
-            parsed: Any = parse_database(database)
-            connect, self._setup = parsed.connect.args
-            self.begin = partial(self._on_own_connection, _for_handler(connect, parsed.dialect, is_async))
+            parsed = parse_database(database)
+            self._setup = parsed.setup
+            self.begin = partial(self._on_own_connection, _for_handler(parsed.driver_call, parsed.dialect, is_async))
         elif classes & _DJANGO and not is_async:
             self.begin = partial(_in_django, database.alias)
         elif classes & (_ASYNC_SQLALCHEMY if is_async else _SQLALCHEMY):
@@ -70,14 +71,17 @@ class Transactions:
             if self._connection is None:
                 await self._open(connect)
             connection = self._connection
+            # A close would look like an outage. aiomysql calls that method itself, and asyncpg's cannot be replaced.
+            close = () if _classes(connection) & {"aiomysql.Connection", "asyncpg.Connection"} else ("close",)
             if hasattr(connection, "transaction"):
                 # In this block, psycopg refuses commit() and rollback(). asyncpg has neither.
                 async with AsyncExitStack() as stack:
                     await _enter(stack, connection.transaction())
+                    stack.enter_context(_refusing(connection, *close))
                     yield Transaction(connection, _executor(connection))
             else:
                 await resolved(connection.begin())
-                with _refusing(connection, "begin", "commit", "rollback"):
+                with _refusing(connection, "begin", "commit", "rollback", *close):
                     yield Transaction(connection, _executor(connection))
                 await resolved(connection.commit())
         except BaseException:
@@ -89,6 +93,9 @@ class Transactions:
         if not _classes(connection) & self._drivers:
             expected = " or ".join(sorted(self._drivers))
             raise TypeError(f"database() has returned {type(connection).__name__}, expected {expected}")
+        pool = getattr(connection, "_pool", None) or getattr(connect, "__self__", None)
+        if _classes(pool) & _POOLS:
+            raise UsageError("database() has returned a connection of a pool, expected one that the consumer may close")
         for statement in self._setup:
             await resolved(_executor(connection)(statement))
         # If the function has left a transaction open, each of ours would be a savepoint in it, and never commit.
@@ -139,7 +146,7 @@ def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> C
         driver = psycopg.AsyncConnection if is_async else psycopg.Connection
         return partial(driver.connect, *connect.args, **connect.keywords | {"autocommit": False})
     if not is_async:
-        return partial(connect, autocommit=False, use_unicode=True, client_flag=0)
+        return partial(connect, autocommit=False, use_unicode=True, client_flag=0, read_timeout=None)
     with importing("mysql", "AsyncConsumer"):
         import aiomysql  # type: ignore[import-untyped]
     parsed = connect(defer_connect=True)
@@ -180,6 +187,9 @@ async def _in_sqlalchemy(engine: Any, sessions: Any) -> AsyncIterator[Transactio
                     if session.get_bind() is not blocking:
                         raise UsageError("the session overrides get_bind, expected one that uses its bind")
                     await resolved(session.connection())
+                    # These would drop the pending objects, and leave the inbox's row to commit.
+                    endings = ("close", "invalidate", "reset")
+                    stack.enter_context(_refusing(getattr(session, "sync_session", session), *endings))
                 yield Transaction(connection, execute, session)
         except Exception:
             if not connection.closed:

@@ -19,6 +19,7 @@ import sqlalchemy
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from opentelemetry import trace
+from psycopg_pool import ConnectionPool
 from sqlalchemy import orm
 from tests.support import kafka as kafkas
 from tests.support import snippets
@@ -202,6 +203,18 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
     assert ["IntegrityError" in error for error in shop.dead_letters()] == [True]
 
 
+@kinds("sessions psycopg", among=["url", "async url", "pymysql", "sessions psycopg", "async sessions asyncpg"])
+def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await resolved(getattr(connection, name_of(event))())
+
+    methods = ["close", "reset", "invalidate"] if "sessions" in shop.kind else ["close"]
+    shop.send(*methods)
+    with shop.consuming(handle, attempts=1):
+        until(lambda: len(shop.database.received()) == len(methods))
+    assert all(f"has called {one}()" in error for one, error in zip(methods, shop.dead_letters(), strict=True))
+
+
 def test_a_constraint_that_fails_at_the_commit_makes_a_dead_letter(shop: Shop) -> None:
     shop.database.run("alter table effects add unique (name) initially deferred")
     shop.send("a", "a", "b")
@@ -291,6 +304,44 @@ def test_a_deadlock_makes_no_dead_letter(shop: Shop) -> None:
     with shop.consuming(handle, attempts=1), shop.consuming(handle, attempts=1, group=uuid4().hex):
         until(lambda: shop.effects() == ["x", "y", "a", "a"])
     assert len(calls) > 2
+
+
+@kinds("url", "url mysql", among=["url", "url mysql", "async sessions asyncpg", "async url mysql"])
+def test_a_frozen_instance_holds_up_only_its_partition(shop: Shop) -> None:
+    limit = "@@innodb_lock_wait_timeout" if "mysql" in shop.kind else "current_setting('lock_timeout')"
+    usual = shop.database.run(f"select {limit}")[0]
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        assert getattr(connection, "_read_timeout", None) is None
+        await execute(connection, f"insert into effects (name) values (concat('{name_of(event)} ', {limit}))")
+
+    shop.send("held", headers={"id": (held := str(uuid4()))})
+    with shop.database.connect() as frozen:
+        outbox.Inbox(shop.topic).record(frozen, held)
+        with shop.consuming(handle, attempts=1) as consumer:
+            try:
+                until(lambda: held in consumer.error)
+                shop.send("other", partition=1)
+                until(shop.effects)
+            finally:
+                frozen.rollback()
+            until(lambda: shop.effects() == [f"other {usual}", f"held {usual}"])
+
+
+@kinds("asyncpg", among=["asyncpg"])
+def test_only_a_timeout_of_the_driver_is_an_outage(shop: Shop) -> None:
+    calls = []
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        calls.append(event)
+        if len(calls) == 1:
+            await connection.execute("select pg_sleep(5)", timeout=0.1)
+        raise TimeoutError("another service")
+
+    shop.send("a")
+    with shop.consuming(handle, attempts=1):
+        until(shop.dead_letters)
+    assert shop.dead_letters() == ["TimeoutError: another service"]
 
 
 def test_the_offset_waits_for_the_dead_letter(shop: Shop) -> None:
@@ -397,13 +448,22 @@ from quorate import outbox
 
 async def handle(connection, event):
     os.kill(os.getpid(), 15)
+    await asyncio.wait([idle])
     await connection.execute("insert into effects (name) values ('finished')")
 
-asyncio.run(outbox.AsyncConsumer(*sys.argv[1:3], group=sys.argv[3], topics=sys.argv[3:], handler=handle).run())
+def run(name):
+    return outbox.AsyncConsumer(*sys.argv[1:3], group=name, topics=[name], handler=handle).run()
+
+async def main():
+    global idle
+    idle = asyncio.create_task(run("idle"))
+    await asyncio.gather(idle, run(sys.argv[3]))
+
+asyncio.run(main())
 """
 
 
-def test_sigterm_ends_an_asyncio_program_after_the_current_event(shop: Shop) -> None:
+def test_sigterm_ends_an_asyncio_program_after_the_current_event_of_each_consumer(shop: Shop) -> None:
     shop.send("a", "b")
     done = subprocess.run([sys.executable, "-c", TERMINATED, shop.url, shop.hosts, shop.topic], timeout=TIMEOUT_S)
     assert (done.returncode, shop.effects(), shop.offset()) == (-signal.SIGTERM, ["finished"], 1)
@@ -423,6 +483,13 @@ def test_django_until_sigterm(shop: Shop) -> None:
 
 def generator(*_: object) -> Iterator[None]:
     yield
+
+
+def test_a_pool_is_refused(shop: Shop) -> None:
+    with ConnectionPool(shop.url.replace("+psycopg", ""), min_size=1) as pool:
+        consumer = outbox.Consumer(pool.getconn, shop.hosts, group="a", topics=["a"], handler=lambda *_: None)
+        with pytest.raises(UsageError, match="connection of a pool"):
+            consumer.run()
 
 
 def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> None:
