@@ -79,6 +79,9 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
                 if not connection.in_transaction():
                     connection.begin()  # The application's listener may send BEGIN, as SQLAlchemy's manual suggests.
                 _require_transaction(_sqlite_has_transaction(connection.connection.driver_connection))
+            elif connection.dialect.driver == "asyncpg":
+                # Two-phase commit begins the transaction itself, and sets SQLAlchemy's adapter to autocommit.
+                _require_transaction(not driver.autocommit or driver.driver_connection.is_in_transaction())
             elif hasattr(driver, "get_autocommit"):
                 _require_transaction(not driver.get_autocommit())
             else:
@@ -121,7 +124,7 @@ def run_async(
 
 
 def expect_commit(connection: Any) -> None:
-    """Make the connection raise UncommittedEventError if it is closed before the end of its current transaction."""
+    """Make the connection report an event if it is closed before the end of its current transaction."""
     connection = _unproxied(connection)
     if not (kind := _kind(connection)).startswith("django."):
         guards.expect_commit(connection, kind)

@@ -39,8 +39,8 @@ def add(
     Events with the same ``aggregate_type`` and ``aggregate_id`` keep their order, provided that the earlier one was
     added in the same transaction or had been committed. So change or lock the aggregate's row before this call.
 
-    If you close the connection without a commit, a rollback or an exception, it raises ``UncommittedEventError``.
-    Those of psycopg2 and sqlite3 cannot do so.
+    If SQLAlchemy's ``with`` block ends without a commit, a rollback or an exception, it raises
+    ``UncommittedEventError``. Any other such close logs an error, except with asyncpg, psycopg2 and sqlite3.
 
     Args:
         connection: A connection of psycopg 3 or 2, PyMySQL, sqlite3 or Django, or a session or connection of

@@ -1,33 +1,39 @@
 """Reports two mistakes after which a change would commit without its event.
 
 - ``add`` follows the last commit. Most drivers begin a new transaction, and discard it silently when they are closed.
-  ``add`` cannot refuse the event, because the application may still commit it. So closing raises the error.
+  ``add`` cannot refuse the event, because the application may still commit it. So closing logs an error. It
+  raises one only at the normal end of SQLAlchemy's ``with`` block, because elsewhere a close may mean a rollback.
 - A call is not awaited. Then the commit raises the error, and commits nothing.
 
 The drivers have no callbacks for either moment, and SQLAlchemy's events do not show whether an exception has caused the
 close. So the one connection or session gets a subclass of its class. That is impossible for psycopg2 and sqlite3.
 """
 
+import asyncio
 import inspect
+import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass, field
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from quorate.common.awaiting import calls_of
 from quorate.errors import UsageError
+
+log = logging.getLogger(__name__)
 
 Value = TypeVar("Value")
 IN_TRANSACTION: Final = 1
 """MySQL's SERVER_STATUS_IN_TRANS."""
 _UNCOMMITTED: Final = (
-    "an event is lost, because its connection or session was closed without a commit; "
+    "an event is discarded, because its connection or session was closed without a commit; "
     "add it to the outbox before the commit of your change, or call rollback() to discard it"
 )
 
 
 class UncommittedEventError(UsageError):
-    """A connection or session was closed with an event that was neither committed nor rolled back."""
+    """SQLAlchemy's ``with`` block has ended normally, with an event that was neither committed nor rolled back."""
 
 
 class Call(Coroutine[Any, Any, Value]):
@@ -52,19 +58,27 @@ class Call(Coroutine[Any, Any, Value]):
         self._coroutine.close()
 
 
+class _Unfinished(NamedTuple):
+    description: str
+    task: str | None
+    """The calling task, if the connection was idle. A pool lends such a connection again without a rollback."""
+
+
 @dataclass
 class _Transaction:
     """The outbox's work in a connection's current transaction. It must not keep that connection alive."""
 
     has_event: bool = False
-    calls: dict[object, str] = field(default_factory=dict)
-    """The description of each coroutine that has not finished."""
+    unfinished: dict[object, _Unfinished] = field(default_factory=dict)
+
+    @property
+    def calls(self) -> list[str]:
+        """The descriptions of the calls that keep the current task from committing."""
+        return [call.description for call in self.unfinished.values() if call.task in (None, _task_name())]
 
     def check_calls(self) -> None:
-        if self.calls:
-            raise UsageError(
-                f"the transaction cannot commit, because {next(iter(self.calls.values()))} was not awaited"
-            )
+        if calls := self.calls:
+            raise UsageError(f"the transaction cannot commit, because {calls[0]} was not awaited")
 
 
 _transactions: Final[WeakKeyDictionary[Any, _Transaction]] = WeakKeyDictionary()
@@ -73,26 +87,53 @@ _subclasses: Final[WeakValueDictionary[type, type]] = WeakValueDictionary()
 
 def expect_commit(connection: Any, kind: str) -> None:
     """Note that the transaction of a connection of this kind has an event."""
-    # Two-phase commit replaces this method, and ends the transaction with its own statements.
-    if kind in _SUBCLASS_FACTORIES and "commit" not in getattr(connection, "__dict__", ()):
+    if kind.startswith("sqlalchemy."):
+        # A savepoint may discard the event, and the owner of a session's connection may commit it later.
+        blocking = _blocking(connection)
+        if blocking.in_nested_transaction() or hasattr(getattr(blocking, "bind", None), "commit"):
+            return
+    # Two-phase commit replaces this method, and ends the transaction with its own statements. asyncpg has none.
+    if kind in _SUBCLASS_FACTORIES and hasattr(connection, "commit") and "commit" not in vars(_blocking(connection)):
         _guard(connection, kind).has_event = True
 
 
 def expect_await(connection: Any, kind: str, description: str, function: Callable[[], Awaitable[Value]]) -> Call[Value]:
     """Return a coroutine for the function. The connection's transaction cannot commit until that has finished."""
-    transaction, key = _guard(connection, kind), object()
-    transaction.calls[key] = description
+    driver = inspect.unwrap(connection)
+    if kind == "sqlalchemy.AsyncConnection" and not connection.invalidated:
+        driver = connection.sync_connection.connection.driver_connection
+    transaction, key = calls_of(driver) or _guard(connection, kind), object()
 
     async def run() -> Value:
         try:
             # A task that starts late would write into the next transaction.
-            if _guard(connection, kind) is not transaction:
+            if (calls_of(driver) or _guard(connection, kind)) is not transaction:
                 raise UsageError(f"{description} was not awaited before the end of its transaction")
             return await function()
         finally:
-            del transaction.calls[key]
+            if isinstance(transaction, _Transaction):
+                del transaction.unfinished[key]
 
-    return Call(run(), description)
+    coroutine = run()
+    if isinstance(transaction, _Transaction):
+        transaction.unfinished[key] = _Unfinished(description, _task_name() if _is_idle(connection, kind) else None)
+    else:
+        transaction.record(description, coroutine)
+    return Call(coroutine, description)
+
+
+def _is_idle(connection: Any, kind: str) -> bool:
+    if kind == "aiomysql.Connection":
+        return not connection.get_transaction_status()
+    return kind == "psycopg.AsyncConnection" and connection.info.transaction_status.name == "IDLE"
+
+
+def _task_name() -> str | None:
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        return None
+    return task.get_name() if task else None
 
 
 def _guard(connection: Any, kind: str) -> _Transaction:
@@ -117,23 +158,27 @@ def _end(connection: Any) -> _Transaction:
     return _transactions.pop(_blocking(connection), _Transaction())
 
 
-def _close(connection: Any, close: Callable[[], Any], in_transaction: bool) -> Any:
+def _close(connection: Any, close: Callable[[], Any], in_transaction: bool, *, raises: bool = False) -> Any:
     """Call a blocking or async ``close``. This is no coroutine, because another task would not see the exception."""
     transaction = _end(connection)
-    # An exception explains the missing commit, and must not be replaced.
-    if sys.exception() is not None:
+    if calls := transaction.calls:
+        error = UsageError(f"{calls[0]} was not awaited")
+    elif transaction.has_event and in_transaction:
+        error = UncommittedEventError(_UNCOMMITTED)
+    else:
+        return close()
+    if not raises:
+        if sys.exception() is None:
+            log.error("%s", error, stack_info=True)
         return close()
 
-    def check() -> None:
-        transaction.check_calls()
-        if transaction.has_event and in_transaction:
-            raise UncommittedEventError(_UNCOMMITTED)
-
-    async def check_after(closing: Awaitable[None]) -> None:
+    async def raise_after(closing: Awaitable[None]) -> None:
         await closing
-        check()
+        raise error
 
-    return check_after(closing) if inspect.isawaitable(closing := close()) else check()
+    if inspect.isawaitable(closing := close()):
+        return raise_after(closing)
+    raise error
 
 
 def _psycopg(base: Any) -> type:
@@ -146,6 +191,20 @@ def _psycopg(base: Any) -> type:
                 yield from super()._exec_command(b"ROLLBACK")
                 transaction.check_calls()
             return (yield from super()._exec_command(command, *arguments, **named))
+
+        def _commit_gen(self) -> Any:
+            if self.info.transaction_status.name == "IDLE":  # No command follows.
+                _end(self).check_calls()
+            return super()._commit_gen()
+
+        def _rollback_gen(self) -> Generator[Any, Any, None]:
+            yield from super()._rollback_gen()
+            _end(self)
+
+        def _tpc_prepare_gen(self) -> Any:
+            _check_calls(self)
+            _end(self)
+            return super()._tpc_prepare_gen()
 
         def close(self) -> Any:
             return _close(self, super().close, self.info.transaction_status.name == "INTRANS")
@@ -194,7 +253,11 @@ def _sqlalchemy(base: Any) -> type:
 
         def close(self) -> Any:
             transaction = _blocking(self).get_transaction()
-            return _close(self, super().close, transaction is not None and transaction.is_active)
+            # Overriding __exit__ would have no effect: the block has looked it up before it added the event.
+            caller = sys._getframe().f_back  # A greenlet's first frame has none.
+            arguments = caller.f_locals if caller and caller.f_code.co_name in ("__exit__", "__aexit__") else {}
+            ends_normally = arguments.get("self") is self and arguments.get("type_", Exception) is None
+            return _close(self, super().close, transaction is not None and transaction.is_active, raises=ends_normally)
 
     return Guarded
 
@@ -203,16 +266,17 @@ def _listen(target: Any, kind: str) -> None:
     from sqlalchemy import event
 
     if kind.endswith("Session"):
-        event.listen(target, "before_commit", _before_session_commit)
+        event.listen(target, "before_commit", _check_calls)
         event.listen(target, "after_transaction_end", _after_session_transaction)
     else:
         event.listen(target, "commit", _before_connection_commit)
+        event.listen(target, "prepare_twophase", _check_calls)
         for name in "rollback", "commit_twophase", "rollback_twophase":
             event.listen(target, name, lambda connection, *_: _end(connection))
 
 
-def _before_session_commit(session: Any) -> None:
-    _transactions.get(session, _Transaction()).check_calls()
+def _check_calls(connection: Any, *_: object) -> None:
+    _transactions.get(connection, _Transaction()).check_calls()
 
 
 def _after_session_transaction(session: Any, transaction: Any) -> None:

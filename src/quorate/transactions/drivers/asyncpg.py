@@ -21,7 +21,7 @@ _reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
 """The guard's message for each enlisted connection."""
 
 
-def _guarded_method(name: str) -> Any:
+def _guarded_method(kind: Any, name: str) -> Any:
     """Wrap an asyncpg method so that it raises UsageError for a statement that would end the transaction."""
     own = getattr(asyncpg.Connection, name)
 
@@ -30,7 +30,7 @@ def _guarded_method(name: str) -> Any:
         found = ending(statement)
         if found:
             raise guard_error(found, _reasons[self])
-        return getattr(super(type(self), self), name)(statement, *arguments, **options)
+        return getattr(kind, name)(self, statement, *arguments, **options)
 
     return method
 
@@ -38,7 +38,7 @@ def _guarded_method(name: str) -> Any:
 @lru_cache
 def _guarded_class(kind: Any) -> type[Any]:
     """Return a subclass with guarded methods. asyncpg's connections have slots, so attributes cannot be added."""
-    body = {name: _guarded_method(name) for name in _QUERY_METHODS}
+    body = {name: _guarded_method(kind, name) for name in _QUERY_METHODS}
     body |= {"__slots__": (), "__module__": kind.__module__, "quorate_unguarded_class": kind}
     return new_class(kind.__name__, (kind,), exec_body=lambda namespace: namespace.update(body))
 

@@ -65,9 +65,7 @@ def main() -> None:
             write(database, "later")
     transaction.set_autocommit(False)
     write(connection, "uncommitted")
-    with suppress(outbox.UncommittedEventError):
-        connection.close()
-        sys.exit("the uncommitted event was not reported")
+    connection.close()
 
 
 if __name__ == "__main__":

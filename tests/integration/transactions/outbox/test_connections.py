@@ -7,32 +7,36 @@ import sqlite3
 import subprocess
 import sys
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 
 import aiomysql  # type: ignore[import-untyped]
 import asyncpg
+import fastapi
 import psycopg
 import psycopg2.extras
 import pymysql
 import pytest
 import sqlalchemy
+from fastapi.testclient import TestClient
 from opentelemetry import trace
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from tests.support.commands import TIMEOUT_S
 from tests.support.outboxes import Database
 
-from quorate import outbox
+from quorate import outbox, transactions
 from quorate.errors import UsageError
 
 PAYLOAD = "100% :p1 $1 %s '\\ 订单 🍎"
+EVENT = ("order", 1, "created", "event")
+CHANGE = "insert into quorate_inbox (consumer, id) values ('the', 'change')"
 DRIVERS = ["psycopg", "psycopg pipeline", "psycopg async", "psycopg async pipeline", "psycopg2", "pymysql", "aiomysql"]
 ASYNCPG = ["asyncpg", "asyncpg pool"]
 SQLALCHEMY = [
@@ -210,7 +214,9 @@ def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
 
 
 @pytest.mark.parametrize("kind", [kind for kind in [*DRIVERS, *SQLALCHEMY] if kind != "psycopg2"])
-def test_event_behind_the_last_commit_is_reported(kind: str, database: Database) -> None:
+def test_event_behind_the_last_commit_is_logged(
+    kind: str, database: Database, caplog: pytest.LogCaptureFixture
+) -> None:
     async def request(end: str) -> None:
         async with client_of(kind, database, autocommit=False) as client:
             await done(client.connection.commit())
@@ -222,12 +228,13 @@ def test_event_behind_the_last_commit_is_reported(kind: str, database: Database)
                 await done(getattr(client.connection, end)())
                 await done(client.execute("delete from quorate_inbox"))  # This transaction has no event.
 
-    with pytest.raises(outbox.UncommittedEventError, match="before the commit of your change"):
-        asyncio.run(request("nothing"))
     with pytest.raises(KeyError):
         asyncio.run(request("exception"))
     asyncio.run(request("rollback"))
     asyncio.run(request("commit"))
+    assert "closed without a commit" not in caplog.text
+    asyncio.run(request("nothing"))
+    assert "closed without a commit" in caplog.text
     assert database.payloads() == ["commit"]
 
 
@@ -255,7 +262,7 @@ def test_forgotten_await_commits_nothing(kind: str, database: Database) -> None:
 
             async def request(mistake: Callable[[], object]) -> None:
                 async with transaction(client.connection):
-                    await client.execute("insert into quorate_inbox (consumer, id) values ('the', 'change')")
+                    await client.execute(CHANGE)
                     mistake()
 
             for mistake in partial(add, "dropped"), lambda: kept.append(add("kept")), record, lambda: bool(record()):
@@ -284,11 +291,110 @@ def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: D
             if expected is not UsageError:
                 await call
             if expected is KeyError:
+                await session.run_sync(outbox.add, *EVENT)
                 raise KeyError
 
     for error in UsageError, outbox.UncommittedEventError, KeyError:
         with pytest.raises(error):
             asyncio.run(request(error))
+
+
+def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.LogCaptureFixture) -> None:
+    engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
+    with engine.begin() as outer, orm.Session(outer) as session:
+        outbox.add(session, *EVENT)
+    with orm.Session(engine) as session, session.begin_nested() as savepoint:
+        outbox.add(session, *EVENT)
+        savepoint.rollback()
+    with postgres.connect() as connection:
+        connection.tpc_begin("outbox")
+        outbox.add(connection, *EVENT)
+        connection.tpc_prepare()
+        connection.tpc_commit()
+        connection.execute("select 1")
+    assert postgres.payloads() == ["event"] * 2
+    assert "closed without a commit" not in caplog.text
+
+
+@pytest.mark.parametrize(("scope", "status"), [(None, 200), ("function", 500)])
+def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any, status: int) -> None:
+    app = fastapi.FastAPI()
+
+    def get_session() -> Iterator[orm.Session]:
+        with orm.Session(sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)) as session:
+            yield session
+
+    @app.post("/{name}")
+    def create(name: str, session: Annotated[orm.Session, fastapi.Depends(get_session, scope=scope)]) -> None:
+        outbox.add(session, *EVENT)
+        if name == "conflict":
+            raise fastapi.HTTPException(409)
+
+    client = TestClient(app, raise_server_exceptions=False)
+    assert [client.post(path).status_code for path in ("/conflict", "/mistake")] == [409, status]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    "kind", ["psycopg async", *ASYNCPG, "sqlalchemy asyncpg AsyncConnection", "sqlalchemy asyncpg AsyncSession"]
+)
+def test_two_phase_commit_needs_the_await(kind: str, database: Database, tmp_path: Path) -> None:
+    async def request(coordinator: transactions.Coordinator, client: Client, awaits: bool) -> None:
+        async with coordinator.transaction() as transaction:
+            await transaction.enlist(client.connection)
+            await client.execute(CHANGE)
+            call = outbox.add_async(client.connection, *EVENT)
+            if awaits:
+                await call
+
+    async def main() -> None:
+        participant = transactions.Postgres("shop", database.url.replace("+psycopg", ""))
+        async with (
+            transactions.Coordinator(tmp_path / "log", [participant]) as coordinator,
+            client_of(kind, database, autocommit=False) as client,
+        ):
+            with pytest.raises(UsageError, match="was not awaited"):
+                await request(coordinator, client, awaits=False)
+            await request(coordinator, client, awaits=True)
+
+    asyncio.run(main())
+    assert (database.payloads(), database.received()) == (["event"], ["change"])
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
+    async def main() -> None:
+        async with client_of("psycopg async", postgres, autocommit=False) as client:
+            await client.connection.tpc_begin("outbox")
+            _ = outbox.add_async(client.connection, *EVENT)
+            try:
+                with pytest.raises(UsageError, match="was not awaited"):
+                    await client.connection.tpc_prepare()
+            finally:
+                await client.connection.tpc_rollback()
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("kind", ["psycopg async", "aiomysql"])
+def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: str, database: Database) -> None:
+    async def forget(connection: Any) -> None:
+        _ = outbox.add_async(connection, *EVENT)
+
+    async def main() -> None:
+        async with client_of(kind, database, autocommit=False) as client:
+            await forget(client.connection)
+            with pytest.raises(UsageError, match="was not awaited"):
+                await client.connection.commit()
+            await forget(client.connection)
+            await client.connection.rollback()
+            await asyncio.create_task(forget(client.connection))
+            await client.execute(CHANGE)
+            await client.connection.commit()
+
+    asyncio.run(main())
+    assert database.received() == ["change"]
 
 
 def test_blocking_connection_is_refused_without_an_await() -> None:
@@ -448,6 +554,7 @@ def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path
         for database in postgres, mysql:
             database.run("drop table if exists django_migrations")
     assert result.returncode == 0, result.stderr
+    assert "closed without a commit" in result.stderr
     for database in postgres, mysql:
         assert database.payloads() == ["committed 100%", "later"]
         assert database.received() == ["committed 100%", "later"]
