@@ -191,11 +191,6 @@ class ClientConnection:
         return self._connection is not None
 
     @property
-    def has_pending_requests(self) -> bool:
-        """Whether the client is waiting for a response."""
-        return bool(self._in_flight)
-
-    @property
     def pending_requests(self) -> list[Request]:
         return [request for request in self._in_flight if not request.responded]
 
@@ -508,7 +503,7 @@ class SocketServer:
             idle_time = now - client.last_active_at
             if idle_time > STALL_TIMEOUT and (unsent or client.incomplete):
                 client.abort()
-            elif 0 < self._max_idle < idle_time and not client.has_pending_requests:
+            elif 0 < self._max_idle < idle_time:
                 client.close()
             elif idle_time > STALL_TIMEOUT:
                 client.end_blocking_fetch()  # Reading is paused meanwhile, so a disconnect would go unnoticed.

@@ -5,7 +5,7 @@ body of the reply, or None for NO_NODE, which is too frequent for an exception. 
 as in Apache, a malformed body gives MARSHALLING_ERROR. Bytes after a record are ignored.
 
 Lists of names and paths are sorted, so equal trees give equal replies on every member and in every run. Apache returns
-them in hash order, on which clients cannot rely. Without safeguards, children have that order too, so that a test
+them in hash order, on which clients cannot rely. Without safeguards, they have that order too, so that a test
 fails if its client does not sort them.
 """
 
@@ -233,6 +233,8 @@ def _get_ephemerals(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
     except RemoteProtocolError:
         raise RequestError(Code.MARSHALLING_ERROR) from None
     paths = sorted(tree.ephemerals.get(client.session, ()))
+    if not client.settings.safeguards:
+        paths = hash_map_order(paths, java_hash, copied=True)
     if prefix.strip(_TRIMMED) in ("", "/"):
         return _pack_strings(paths)
     return _pack_strings([path for path in paths if path.startswith(prefix)])

@@ -177,7 +177,7 @@ def test_request_is_cancelled_when_its_client_disconnects() -> None:
     assert client.take_sent() == b""
 
 
-def test_idle_and_stalled_clients_time_out_but_waiting_ones_do_not() -> None:
+def test_idle_stalled_and_waiting_clients_time_out() -> None:
     bench = Bench()
     silent, half, waiting = bench.client("10.0.0.1"), bench.client(), bench.client()
     half.handler.received(b"\0\0\0\x20\0")
@@ -187,7 +187,7 @@ def test_idle_and_stalled_clients_time_out_but_waiting_ones_do_not() -> None:
     bench.env.go(12_000)
     assert [client.open for client in (silent, half, waiting)] == [True, False, True]
     bench.env.go(600_000)
-    assert [client.open for client in (silent, waiting)] == [False, True]
+    assert [client.open for client in (silent, waiting)] == [False, False]
 
 
 def test_client_that_reads_nothing_for_a_minute_is_disconnected() -> None:

@@ -209,7 +209,7 @@ class GroupShard:
         if group is None:
             return new
         self._replace(group)
-        waiting = group.release()
+        waiting = group.release() if self._settings.safeguards else []
         group.close(ErrorCode.REBALANCE_IN_PROGRESS)
         self.process_events(group)
         if changes is not None:

@@ -471,6 +471,16 @@ def test_topic_that_is_hidden_from_one_member_moves_to_another() -> None:
     assert bench.topics.names(bench.beat("b", 3, acls=acls("u")).assigned) == {"u": [0]}
 
 
+def test_without_safeguards_the_acls_of_one_member_apply_to_all() -> None:
+    bench, acls = with_acls()
+    bench.group = ConsumerGroup("g", bench.random, 0, safeguards=False)
+    bench.beat("a", topics=(), regex="u", acls=acls(""))
+    member = bench.beat("b", topics=(), regex="u", acls=acls("u"))
+    assert member.assigned == frozenset()
+    bench.beat("a", 2, acls=acls("u"))
+    assert any(bench.group.targets.values())
+
+
 def test_assignment_by_assumed_acls_is_corrected_within_the_interval() -> None:
     bench, acls = with_acls(1_000)
     bench.beat("b", topics=(), regex="u")

@@ -217,6 +217,20 @@ def test_static_classic_member_replaces_and_fences_its_predecessor() -> None:
     assert [row["member_id"] for row in bench.consumers()["members"]] == ["a"]
 
 
+def test_without_safeguards_an_upgrade_fails_a_join_that_waits() -> None:
+    bench = GroupBench(quorate_safeguards=False)
+    bench.stable()
+    reply = bench.begin(join())
+    bench.ask(beat("a"))
+    assert error(reply()) == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_without_safeguards_a_consumer_does_not_find_a_group_that_is_now_classic() -> None:
+    bench = GroupBench(quorate_safeguards=False)
+    bench.stable()
+    assert bench.error(beat("a", 2)) == ErrorCode.GROUP_ID_NOT_FOUND
+
+
 def test_join_that_waits_during_an_upgrade_is_answered_by_the_consumer_group() -> None:
     bench = GroupBench()
     bench.stable()

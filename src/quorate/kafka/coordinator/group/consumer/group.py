@@ -170,7 +170,9 @@ class ConsumerGroup:
         members = {**self.members, member.id: member}
         for gone in [name for name, each in changes.members.items() if each is None]:
             members.pop(gone, None)
-        if member.regex and heartbeat.acls is not None and heartbeat.acls != self._acls.get(member.id):
+        # Without safeguards, one member's ACLs are assumed for all, as in Kafka.
+        own_acls = self._safeguards or not self._acls or member.id in self._acls
+        if own_acls and member.regex and heartbeat.acls is not None and heartbeat.acls != self._acls.get(member.id):
             if member.id in self.members and member.id not in self._acls:
                 self._assigned_at = None  # An assignment by assumed ACLs is corrected at once.
             self._acls[member.id] = heartbeat.acls

@@ -62,7 +62,7 @@ class ConsumerGroupApis:
             name = request.message["group_id"]
             if heartbeat.epoch == 0:
                 group = shard.consumer_group(name)
-            elif heartbeat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
+            elif self._settings.safeguards and heartbeat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
                 # The member was silent for so long that the group was downgraded to the classic protocol. Kafka's
                 # GROUP_ID_NOT_FOUND would be fatal for the consumer.
                 raise KafkaError(
