@@ -191,8 +191,10 @@ class _Resolution:
                 None if node is None or not allows("node", node.name) else self._node_entries(node, name, kind, depth)
             )
         address = named_address(parsed.name)
-        records = () if address is None else self._addresses(name, kind, str(address), settings.node_ttl, depth)
-        return None if address is None else [_Entry(records)] if records else []
+        if address is None:
+            return None
+        # Consul returns the address for every type of question.
+        return [_Entry(self._addresses(name, ANY, str(address), settings.node_ttl, depth))]
 
     def _healthy(self, service: str, tag: str = "") -> Iterator[Instance]:
         """Yield the instances that a response may have, in random order. Most responses need only the first few."""
@@ -220,7 +222,8 @@ class _Resolution:
         instances = chain([first], instances)
         if kind == SRV:
             return _distinct(entry for one in instances if (entry := self._srv_entry(one, name, ttl, depth)))
-        entries = self._address_entries(instances, name, kind, ttl, depth)
+        # Consul responds to a TXT question with the addresses.
+        entries = self._address_entries(instances, name, ANY if kind == TXT else kind, ttl, depth)
         return islice(_distinct(entries), self._settings.a_record_limit or None)
 
     def _address_entries(
@@ -256,7 +259,7 @@ class _Resolution:
         if target is None or not 0 <= instance.port <= 0xFFFF:
             return None
         glue = (
-            _with_ttl(self._resolve(target, ANY, depth), ttl)
+            _with_ttl(self._resolve(target, depth), ttl)
             if address is None
             else self._addresses(target, ANY, text, ttl, 0)
         )
@@ -285,9 +288,10 @@ class _Resolution:
         target = _name(text)
         if target is None:
             return ()
-        return _Record(name, CNAME, str(target), ttl), *self._resolve(target, kind, depth)
+        return _Record(name, CNAME, str(target), ttl), *self._resolve(target, depth)
 
-    def _resolve(self, host: dns.name.Name, kind: RdataType, depth: int) -> tuple[_Record, ...]:
+    def _resolve(self, host: dns.name.Name, depth: int) -> tuple[_Record, ...]:
+        """Return the records that a host name leads to. As in Consul, the type of the question does not matter."""
         records: Iterable[_Record] = ()
         if self._labels(host) is not None:
             entries = self._find(host, ANY, depth + 1) if depth < _CNAME_DEPTH_MAX else None
@@ -297,8 +301,7 @@ class _Resolution:
             records = (_Record(one.name, one.rdtype, data.to_text(), one.ttl) for one in section for data in one)
         elif len(self.external_names) < TARGETS_MAX:
             self.external_names[host] = None
-        kinds = (CNAME, kind) if kind in (A, AAAA) else (CNAME, A, AAAA)
-        return tuple(islice((record for record in records if record.kind in kinds), _RESOLVED_MAX))
+        return tuple(islice((record for record in records if record.kind in (CNAME, A, AAAA)), _RESOLVED_MAX))
 
     def _pointer(self, name: dns.name.Name) -> dns.name.Name | None:
         """Return the name of a node with the address that ``name`` reverses, or else that of a service."""
