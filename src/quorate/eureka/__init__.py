@@ -10,6 +10,8 @@
     conversion from a record to Eureka's ``InstanceInfo``, and back;
 ``applications``
     the catalog by application, its delta and its hash code;
+``response_cache``
+    the stale lists of a server without safeguards;
 ``bodies``, ``xml_codec``
     JSON, XML and gzip;
 ``replication``, ``peers``

@@ -1,7 +1,7 @@
 """The endpoints below ``/eureka/`` and ``/eureka/v2/``.
 
 Unlike in Eureka, changes are visible at once, because no cache delays them. A lease expires after its duration, not
-after twice that time.
+after twice that time. Both are safeguards, which test clusters turn off.
 """
 
 import json
@@ -23,7 +23,8 @@ from quorate.eureka.listing import JSON, XML, Format
 from quorate.eureka.peers import Peers
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError, vips
 from quorate.eureka.replication import Batch
-from quorate.eureka.settings import EurekaSettings
+from quorate.eureka.response_cache import ResponseCache
+from quorate.eureka.settings import CACHE_PATH, EurekaSettings
 from quorate.eureka.statuses import DOWN, STATUSES, UNKNOWN
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
@@ -95,18 +96,20 @@ class EurekaEndpoints:
         self._registry = registry
         self._authorized = access.protect(self._route)
         self._applications = Applications(env, registry.catalog, backlog)
-        self._leases = Leases(env, registry, self._applications)
+        self._leases = Leases(env, registry, self._applications, settings.safeguards)
+        self._safeguards = settings.safeguards
+        self._cache = ResponseCache()
         self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
-            ("apps",): {"GET": self._all_applications},
-            ("apps", "delta"): {"GET": self._changes},
-            ("apps", "*"): {"GET": self._application, "POST": self._register},
+            ("apps",): {"GET": self._cached(self._all_applications)},
+            ("apps", "delta"): {"GET": self._cached(self._changes)},
+            ("apps", "*"): {"GET": self._cached(self._application), "POST": self._register},
             ("apps", "*", "*"): {"GET": self._instance, "PUT": self._renew, "DELETE": self._cancel},
             ("apps", "*", "*", "status"): {"PUT": self._override, "DELETE": self._delete_override},
             ("apps", "*", "*", "metadata"): {"PUT": self._update_metadata},
             ("instances", "*"): {"GET": self._instance_by_id},
-            ("vips", "*"): {"GET": self._with_vip},
-            ("svips", "*"): {"GET": self._with_secure_vip},
+            ("vips", "*"): {"GET": self._cached(self._with_vip)},
+            ("svips", "*"): {"GET": self._cached(self._with_secure_vip)},
             ("peerreplication", "batch"): {"POST": self._replicate},
         }
 
@@ -118,6 +121,10 @@ class EurekaEndpoints:
         """Serve a read from this member's copy, as Eureka does. Anything else needs a current copy."""
         if request.method in ("GET", "OPTIONS"):
             return self._authorized(request)
+        if request.method == "DELETE" and request.path == CACHE_PATH:
+            # This reveals and changes no data, so it needs neither a token nor a leader.
+            self._cache.clear()
+            return Response(200)
         failure = partial(self._error, request, 503)
         return after_barrier(self._registry.barrier.wait, partial(self._authorized, request), failure)
 
@@ -171,6 +178,14 @@ class EurekaEndpoints:
         return all(request.authorizer.allows("service", service, write=True) for service in services)
 
     # ---- reads
+
+    def _cached(self, endpoint: Endpoint) -> Endpoint:
+        """Return the endpoint behind the response cache, or unchanged if the safeguards are on."""
+
+        def cached(call: _Call) -> Result:
+            return self._cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))
+
+        return endpoint if self._safeguards else cached
 
     def _all_applications(self, call: _Call) -> Result:
         return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))

@@ -44,15 +44,18 @@ class Leases:
     The caller must have passed the registry's read barrier.
     """
 
-    def __init__(self, env: Environment, registry: Registry, applications: Applications) -> None:
+    def __init__(
+        self, env: Environment, registry: Registry, applications: Applications, safeguards: bool = True
+    ) -> None:
         self._env = env
         self._registry = registry
         self._applications = applications
+        self._safeguards = safeguards
 
     def register(self, app: str, fields: object, replicated: bool, callback: LeaseCallback) -> None:
         """Register an instance. Raises MalformedBodyError or InvalidInstanceError."""
         now = self._env.wall_ms()
-        new = parse_instance(fields, app, now)
+        new = parse_instance(fields, app, now, self._safeguards)
         old = self._applications.find(app, new.id)
         if old is not None and old.id != new.id and replicated:
             # The peer has sent back its copy of an instance of another API.

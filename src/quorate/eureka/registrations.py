@@ -27,13 +27,14 @@ class InvalidInstanceError(Exception):
     """An instance lacks a required field, or names another application. The text is Eureka's."""
 
 
-def parse_instance(fields: object, app: str, now: int) -> Instance:
+def parse_instance(fields: object, app: str, now: int, safeguards: bool = True) -> Instance:
     """Return the instance that ``fields`` describes.
 
     Args:
         fields: The decoded ``InstanceInfo``.
         app: The application in the request's path, in upper case.
         now: The current time, in milliseconds since the Unix epoch.
+        safeguards: False if the lease lasts twice its duration, as after Eureka's ``Lease.renew``.
 
     Raises:
         MalformedBodyError: A field has the wrong form.
@@ -78,6 +79,8 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
     known["registrationTimestamp"] = now
     overridden = _status(present, "overriddenStatus", _status(present, "overriddenstatus", UNKNOWN))
     ttl = known.get("durationInSecs", LEASE_DURATION // SECOND) * 1000
+    if not safeguards:
+        ttl *= 2
     return Instance(
         service=app.lower(),
         id=id,

@@ -5,6 +5,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
+CACHE_PATH = "/eureka/quorate/cache"
+"""A DELETE of this path empties the response cache, so that a test does not see the lists of an earlier one."""
+
 
 class Peer(NamedTuple):
     """The address of a peer Eureka server."""
@@ -25,6 +28,8 @@ class EurekaSettings(NamedTuple):
 
     peers: Sequence[Peer] = ()
     self_preservation: bool = False
+    safeguards: bool = True
+    """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
 
 
 def peer_of(text: str) -> Peer:

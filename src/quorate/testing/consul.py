@@ -13,6 +13,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.consul import STATUS_PATH
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
+from quorate.eureka.settings import CACHE_PATH
 from quorate.faults import HELPER
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, wait_for
@@ -98,6 +99,7 @@ class RegistryService(HostsService):
         for row in self._control.request("members"):
             if row["address"] in self.addresses and row["serves"] and not row["lost"]:
                 wait_for(partial(self._is_synced, row["ports"]["http"]), f"{row['name']} did not update the catalog")
+                self._request(row["ports"]["http"], "DELETE", CACHE_PATH)
 
     def _is_synced(self, port: int) -> bool:
         """Return whether the catalog shows the checks of an agent with their current status."""
@@ -142,9 +144,10 @@ class RegistryService(HostsService):
         leader("DELETE", "/v1/kv/?recurse=true")
         for session in leader("GET", "/v1/session/list"):
             leader("PUT", f"/v1/session/destroy/{session['ID']}")
+        agents = [partial(self._request, member.ports["http"]) for member in self.members if member.pid]
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
             # An agent would register its own services and checks again.
-            for agent in [partial(self._request, member.ports["http"]) for member in self.members if member.pid]:
+            for agent in agents:
                 for kind in ("service", "check"):
                     paths = [f"/v1/agent/{kind}/deregister/{quote(id_)}" for id_ in agent("GET", f"/v1/agent/{kind}s")]
                     list(threads.map(partial(agent, "PUT"), paths))
@@ -165,3 +168,5 @@ class RegistryService(HostsService):
             list(threads.map(remove, instances))
         for node in {node["Node"] for node in leader("GET", "/v1/catalog/nodes")} - servers:
             leader("PUT", "/v1/catalog/deregister", {"Node": node})
+        for agent in agents:
+            agent("DELETE", CACHE_PATH)

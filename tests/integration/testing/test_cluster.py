@@ -26,6 +26,7 @@ from quorate.cluster.services import SERVICES
 from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
+from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Cluster, ClusterError, Kafka, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
@@ -195,6 +196,20 @@ def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
         sessions = httpx.get(f"http://{agents[1]}/v1/session/list", timeout=TIMEOUT_S).json()
         assert [one["ID"] for one in sessions] == [session], "the agents must stay alive"
         assert cluster.kv.leader == leader
+
+
+def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_reset(cluster: Cluster) -> None:
+    registry = cluster.registry
+    center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
+    instance = {"app": "SHOP", "hostName": "h", "ipAddr": "10.0.0.5", "dataCenterInfo": center}
+    body = {"instance": instance | {"leaseInfo": {"durationInSecs": 600}}}
+    with httpx.Client(base_url=f"http://{registry.leader.address}/eureka/apps", timeout=TIMEOUT_S) as eureka:
+        for remove in (partial(registry.advance, 600), registry.reset):
+            eureka.post("SHOP", json=body).raise_for_status()
+            registry.advance(601)
+            assert eureka.get("SHOP").status_code == 200
+            remove()
+            assert eureka.get("SHOP").status_code == 404
 
 
 @pytest.mark.slow

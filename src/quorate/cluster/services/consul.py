@@ -40,6 +40,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "ports.dns": -1,
         **{f"ports.{name}": ports[name] for name in ("http", "serf_lan", "server")},
     }
+    if not options.safeguards:
+        values["eureka.safeguards"] = False
     if "eureka" in ports:
         values["eureka.listen"] = f"{options.bind}:{ports['eureka']}"
     if "zookeeper" in layout.started:

@@ -291,6 +291,7 @@ def _eureka(settings: Settings, server: bool) -> EurekaConfig:
         split_host_port(listen) if listen else None,
         tuple(peer.value for peer in peers),
         settings.get("eureka.self_preservation", default=False),
+        settings.get("eureka.safeguards", default=True),
     )
 
 

@@ -77,7 +77,7 @@ _CARRIED_OUT: Final = _keys({
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
-        disable_keyring_file autopilot.cleanup_dead_servers zookeeper.spring eureka.self_preservation
+        disable_keyring_file autopilot.cleanup_dead_servers zookeeper.spring eureka.self_preservation eureka.safeguards
         log_json enable_syslog {_each("dns_config", "only_passing enable_truncate enable_additional_node_meta_txt")}""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}

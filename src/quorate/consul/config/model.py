@@ -164,6 +164,8 @@ class EurekaConfig(NamedTuple):
     """The URLs of Netflix Eureka servers that treat the servers as their peers."""
     self_preservation: bool = False
     """Whether the servers evict no lease while more than 15 % are overdue."""
+    safeguards: bool = True
+    """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
 
 
 class AgentConfig(NamedTuple):

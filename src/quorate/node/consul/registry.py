@@ -70,7 +70,8 @@ class RegistryPart:
         registry = self.registry = Registry(
             env, keys.service, keys.forwarder, config.node_name, reachable, config.eureka.self_preservation
         )
-        eureka = EurekaSettings([peer_of(url) for url in config.eureka.peers], config.eureka.self_preservation)
+        peers = [peer_of(url) for url in config.eureka.peers]
+        eureka = EurekaSettings(peers, config.eureka.self_preservation, config.eureka.safeguards)
         self._eureka = EurekaEndpoints(env, registry, eureka, backlog, access)
         self.catalog = CatalogBackend(env, registry, backlog, config.datacenter)
         ttl_min, limits = int(config.session_ttl_min * SECOND), config.limits

@@ -1,0 +1,33 @@
+"""Without safeguards, lists are stale as in Eureka. The servers are simulated."""
+
+import pytest
+from tests.support.virtual_servers import VirtualServers
+
+from lab.simulation.registry.instances import register
+from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.http.router import Endpoint, Router
+from quorate.eureka.endpoints import EurekaEndpoints
+from quorate.eureka.settings import EurekaSettings
+from quorate.net.backlog import Backlog
+from quorate.registry.state.records import Instance
+
+
+@pytest.mark.parametrize("safeguards", [True, False])
+def test_only_the_safeguards_list_a_new_instance_at_once(safeguards: bool) -> None:
+    with VirtualServers() as servers:
+        registry, settings = servers.registries[1], EurekaSettings(safeguards=safeguards)
+        eureka = EurekaEndpoints(registry.env, registry, settings, Backlog(registry.env), ACLS_DISABLED)
+        servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request))})
+        servers.until(lambda: registry.loaded, "the member has been current", 5)
+
+        def listed() -> list[bool]:
+            paths = ("apps", "apps/delta", "apps/WEB", "vips/web")
+            responses = [servers.request(1, "GET", f"/eureka/{path}").response for path in paths]
+            return [response is not None and b"web-1" in response.body for response in responses]
+
+        assert not any(listed())
+        servers.world.enter(1, register, registry, Instance("web", "web-1", "host"), lambda error: None)
+        servers.until(lambda: bool(registry.catalog.instances("web")), "the instance is registered")
+        assert listed() == [safeguards] * 4
+        servers.advance(1)
+        assert all(listed())
