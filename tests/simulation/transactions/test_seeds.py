@@ -178,7 +178,7 @@ def test_failover_of_the_log_splits_no_transaction_without_a_report(seeds: range
 
 
 @few_or_many("seeds", range(1, 4), range(4, 60))
-def test_second_service_hides_no_loss_and_causes_no_false_alarm(seeds: range) -> None:
+def test_second_service_hides_no_loss(seeds: range) -> None:
     """It lacks PostgreSQL, MariaDB or MySQL, or Kafka. The later seeds have random faults."""
     probes: set[str] = set()
     for seed in seeds:

@@ -61,3 +61,15 @@ def test_restored_commit_applies_to_a_branch_that_its_restorer_could_not_see(by:
     else:
         scene.world.run(Operator(scene.views(), scene.log, "unit", "operator").commit(gtid))
     assert scene.state(gtid) == "committed committed"
+
+
+def test_presumed_abort_is_left_to_a_service_with_all_participants() -> None:
+    """It may stand in the place of a lost COMMIT, and is then the only record of the branch that was rolled back."""
+    scene = Databases()
+    scene.sweep()
+    scene.prepared(gtid := scene.world.gtid(), "b")
+    for _ in range(3):
+        scene.world.time += 2 * RETENTION / SECOND
+        scene.sweep(scene.views("b"))
+    assert list(scene.log.kept) == [gtid.text]
+    assert scene.sweep().forgotten == 1

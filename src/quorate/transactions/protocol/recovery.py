@@ -49,6 +49,7 @@ from quorate.transactions.protocol.timings import (
 )
 
 ROUNDS = 3
+_PRESUMED_ABORT = "undecided, and its time is up"
 _FIRST_PAGE = 32
 """The number of settled records that a sweep reads if none of them is old."""
 
@@ -251,7 +252,7 @@ def _abort_undecided(part: EnlistedBranch, time: float, context: _Context) -> Fl
     gtid = part.branch.gtid
     if gtid.text in context.released or (yield from _is_orphan(gtid, context)):
         return None
-    abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, context.by, "undecided, and its time is up")
+    abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, context.by, _PRESUMED_ABORT)
     return (yield from decide(context.log, abort, None, time))
 
 
@@ -457,6 +458,10 @@ def _forget(
     # Only a coordinator that has a participant can tell whether it still needs a decision.
     retired = time - keep - RETIRED_AFTER / SECOND
     expired = [one for one in expired if one.participants <= participants.keys() or one.gtid.deadline < retired]
+    # A presumed abort names only the branches that a sweep has seen, so it may concern any participant.
+    presumed = {one.gtid for one in expired if one.reason == _PRESUMED_ABORT and one.gtid.deadline >= retired}
+    if presumed and (yield from incarnations.forgotten_until(log)).keys() - participants.keys():
+        expired = [one for one in expired if one.gtid not in presumed]
     foreign = {gtid for gtid, why in report.orphaned.items() if why == UNKNOWN_ENROLLMENT}
     expired = yield from incarnations.deletable(participants, log, expired, foreign, report.unreachable)
     old = [record.gtid for record in expired]
