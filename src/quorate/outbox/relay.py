@@ -5,6 +5,7 @@ import os
 import socket
 import threading
 import time
+from collections import deque
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any, Final, Self
@@ -70,7 +71,8 @@ class Relay:
         self._thread: threading.Thread | None = None
         self._name = ""
         self._table: Table | None = None
-        self._reconnect_at = 0
+        self._replacement: deque[Table] = deque()
+        """At most one new connection, which the relay has not taken yet."""
         self._errors: list[str] = []
 
     @property
@@ -97,6 +99,7 @@ class Relay:
         self._name = f"{socket.gethostname()[:200]}:{os.getpid()}:{uuid4().hex[:8]}"
         self._thread = threading.Thread(target=self._run, args=(publisher,), name="quorate-outbox", daemon=True)
         self._thread.start()
+        threading.Thread(target=self._reconnect, name="quorate-outbox-connect", daemon=True).start()
 
     def stop(self) -> None:
         """Stop publishing, and wait up to ten seconds for the thread. The remaining events stay in the outbox."""
@@ -161,18 +164,22 @@ class Relay:
                 break
         return outcomes
 
+    def _reconnect(self) -> None:
+        """Open the next connections. The old one may work while that hangs or fails, so this has its own thread."""
+        while not self._stopping.wait(_CONNECTION_LIFETIME / SECOND):
+            if not self._replacement:
+                with suppress(DatabaseError):
+                    self._replacement.append(open_table(self._database))
+        with suppress(IndexError):
+            self._replacement.pop().close()
+
     def _connect(self) -> Table:
-        if self._table is None or time.monotonic_ns() >= self._reconnect_at:
-            try:
-                table = open_table(self._database)
-            except DatabaseError:
-                # The old connection may still work, for example if the server has no free ones.
-                if self._table is None:
-                    raise
-            else:
-                self._disconnect()
-                self._table = table
-            self._reconnect_at = time.monotonic_ns() + _CONNECTION_LIFETIME
+        with suppress(IndexError):
+            table = self._replacement.pop()
+            self._disconnect()
+            self._table = table
+        if self._table is None:
+            self._table = open_table(self._database)
         return self._table
 
     def _disconnect(self) -> None:

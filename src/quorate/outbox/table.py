@@ -224,6 +224,13 @@ class _MysqlTable(Table):
     # A scan of the table would wait for the rows of open transactions.
     _DELETE = "delete quorate_outbox from quorate_outbox force index (primary)"
 
+    def __init__(self, database: Database) -> None:
+        super().__init__(database)
+        # For PostgreSQL, libpq's target_session_attrs does this.
+        if self.query("select @@read_only")[0][0] not in (0, b"OFF"):
+            self.close()
+            raise DatabaseError("the outbox's database: the server is read-only, expected the primary")
+
     def _run(self, sql: str, parameters: Sequence[object]) -> Any:
         cursor = self._connection.cursor()
         cursor.execute(sql, parameters or None)

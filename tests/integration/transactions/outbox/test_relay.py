@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import threading
 import urllib.error
 import urllib.request
@@ -315,6 +316,31 @@ def test_relay_and_health_follow_a_switchover(
         monkeypatch.undo()
         postgres.run("drop schema green cascade")
     assert first_copies(kafka, order) == ["old", "older", "new"]
+
+
+def test_relay_publishes_while_its_next_connection_hangs(
+    postgres: Database, kafka: KafkaService, order: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.outbox.relay._CONNECTION_LIFETIME", 100 * MILLISECOND)
+    target = f"127.0.0.1:{postgres.server.port}"
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        url = postgres.url.replace(target, f"127.0.0.1:{silent.getsockname()[1]},{target}")
+        with Relay(f"{url}?connect_timeout=3600", kafka.hosts):
+            until(lambda: Backlog(postgres.url).status().relay, "the relay has connected to the second host")
+            silent.listen()
+            with silent.accept()[0]:
+                postgres.add(order, (1, "a"))
+                drain(postgres)
+
+
+def test_demoted_mysql_primary_is_unhealthy(mysql: Database) -> None:
+    """Its outbox stays empty, while the application writes to another server."""
+    mysql.run("set global read_only = 1")
+    try:
+        assert "read-only" in Backlog(mysql.url).problem()
+    finally:
+        mysql.run("set global read_only = 0")
 
 
 # ---- Failing events
