@@ -13,7 +13,7 @@ from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
-from quorate.kafka.log import loader, partition, producer_state
+from quorate.kafka.log import loader, partition
 from quorate.kafka.log.files.flusher import LogFlusher
 from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.partition import PartitionLog
@@ -121,11 +121,8 @@ def _nothing(*arguments: Any, **options: Any) -> None:
     return None
 
 
-def _last_batches_only(self: ProducerStateManager, entries: bytes, offset: int) -> None:
-    _restore(self, entries, offset)
-    for producer, state in self.states.items():
-        newest = state.packed_batches[: producer_state._BATCH.size]
-        self._packed[producer] = producer_state._STATE.pack(*state._replace(packed_batches=newest))
+def _last_batches_only(self: ProducerStateManager, entries: bytes, offset: int, older_batches: bool) -> None:
+    _restore(self, entries, offset, False)
 
 
 def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any, bool]:
