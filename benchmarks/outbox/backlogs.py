@@ -1,7 +1,7 @@
 """Measures the relay without an application: its cost when it is idle, and how fast it drains a backlog."""
 
 import time
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 
 import confluent_kafka
@@ -15,13 +15,15 @@ from benchmarks.outbox.relays import relay
 from benchmarks.transactions.tables import table
 from benchmarks.usage import cpu_seconds
 from quorate import outbox
-from quorate.outbox.table import Table, parse_url
+from quorate.outbox.database import parse_database
+from quorate.outbox.table import open_table
 
 TOPIC = "outbox.event.backlog"
 EVENTS, BLOCKED = 200_000, 50_000
+_TOO_LARGE = "x" * 1_100_000
 _OWN_KEY = "concat(a.n, '-', b.n)"
-_SETTLE_SECONDS = 2.5
-"""The time in which a relay's polls slow down to the default poll interval."""
+_SETTLE_SECONDS = 14.0
+"""The time in which a relay's polls and retries slow down."""
 
 
 class _Outbox:
@@ -30,7 +32,7 @@ class _Outbox:
     def __init__(self, server: Postgres | MariaDB, bootstrap: str, folder: Path, seconds: float) -> None:
         self._server, self._bootstrap, self._folder, self._seconds = server, bootstrap, folder, seconds
         self._on_postgres = isinstance(server, Postgres)
-        self.table = Table(parse_url(server.url))
+        self.table = open_table(parse_database(server.url))
         for statement in outbox.ddl("postgresql" if self._on_postgres else "mariadb"):
             self.table.execute(statement)
         self.table.execute("create table numbers (n int)")
@@ -55,7 +57,9 @@ class _Outbox:
         assert self._server.process is not None
         server = psutil.Process(self._server.process.pid)
         sql = (
-            "select sum(calls) from pg_stat_statements" if self._on_postgres else "show global status like 'Questions'"
+            "select sum(calls) from pg_stat_statements where query not like 'set %'"
+            if self._on_postgres
+            else "show global status like 'Questions'"
         )
         statements = float(self.table.query(sql)[0][-1])
         database = cpu_seconds(process.pid for process in (server, *server.children()))
@@ -72,20 +76,26 @@ class _Outbox:
         return [f"{figure / self._seconds:.1f}" for figure in (statements - 1, *cpu)]
 
     def drain(self, key: str) -> str:
-        """Add a backlog, and return the events per second from its first record until its last, or the time limit."""
+        """Add a backlog, and return its ``drain_rate``."""
         self.add(EVENTS, key)
-        with closing(confluent_kafka.Consumer({"bootstrap.servers": self._bootstrap, "group.id": "none"})) as client:
+        rate = drain_rate(self._bootstrap, relay(self._server.url, self._bootstrap, self._folder), self._seconds)
+        return f"{rate:,.0f}"
 
-            def end() -> int:
-                return int(client.get_watermark_offsets(confluent_kafka.TopicPartition(TOPIC, 0), TIMEOUT_S)[1])
 
-            empty = end()
-            with relay(self._server.url, self._bootstrap, self._folder):
-                wait_until(lambda: end() > empty, TIMEOUT_S, "the relay publishes")
-                first, started = end(), time.monotonic()
-                while (last := end()) < empty + EVENTS and time.monotonic() < started + self._seconds:
-                    time.sleep(0.05)
-                return f"{(last - first) / (time.monotonic() - started):,.0f}"
+def drain_rate(bootstrap: str, publishing: AbstractContextManager[object], seconds: float) -> float:
+    """Return the events per second inside ``publishing``, from the first record until the last, or the time limit."""
+    with closing(confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": "none"})) as client:
+
+        def end() -> int:
+            return int(client.get_watermark_offsets(confluent_kafka.TopicPartition(TOPIC, 0), TIMEOUT_S)[1])
+
+        empty = end()
+        with publishing:
+            wait_until(lambda: end() > empty, TIMEOUT_S, "the relay publishes")
+            first, started = end(), time.monotonic()
+            while (last := end()) < empty + EVENTS and time.monotonic() < started + seconds:
+                time.sleep(0.05)
+            return (last - first) / (time.monotonic() - started)
 
 
 def measure(bootstrap: str, folder: Path, seconds: float) -> list[str]:
@@ -106,7 +116,8 @@ def measure(bootstrap: str, folder: Path, seconds: float) -> list[str]:
                 rates.append(box.drain(key))
                 box.clear()
             box.add(BLOCKED, "'blocked'")
-            box.table.refuse(box.table.oldest()[0], "too large")
+            [(first,)] = box.table.query("select min(sequence_number) from quorate_outbox")
+            box.table.execute(f"update quorate_outbox set payload = %s where sequence_number = {first}", _TOO_LARGE)
             idle.append([f"{name}, {BLOCKED:,} blocked events", *box.idle()])
             drained.append([name, *rates, box.drain(_OWN_KEY)])
     return [

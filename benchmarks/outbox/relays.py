@@ -10,7 +10,7 @@ import psycopg
 from tests.support.databases import Postgres
 from tests.support.debezium import Connect
 from tests.support.kafka import TIMEOUT_S
-from tests.support.processes import ServerProcess, wait_until
+from tests.support.processes import ROOT, ServerProcess, wait_until
 
 from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS
 
@@ -26,13 +26,25 @@ TUNINGS = [
 A full batch is sent without waiting for the poll interval. The shortest interval is not always the fastest, because
 polling competes for the CPU.
 """
+THROUGHPUT = {
+    "poll.interval.ms": "5",
+    "max.batch.size": "8192",
+    "max.queue.size": "32768",
+    "producer.override.batch.size": "524288",
+    "producer.override.linger.ms": "20",
+}
+"""Debezium's settings for a backlog."""
+
+
+def quorate(checkout: Path) -> list[str]:
+    return ["env", f"PYTHONPATH={checkout / 'src'}", sys.executable, "-m", "quorate"]
 
 
 @contextmanager
-def relay(url: str, bootstrap: str, folder: Path) -> Iterator[int]:
+def relay(url: str, bootstrap: str, folder: Path, checkout: Path = ROOT) -> Iterator[int]:
     """Run a relay with its default settings, and yield its process id."""
     arguments = ["outbox", "relay", "--database", url, "--bootstrap-server", bootstrap]
-    process = ServerProcess([sys.executable, "-m", "quorate", *arguments], folder / f"relay-{uuid.uuid4()}.log")
+    process = ServerProcess([*quorate(checkout), *arguments], folder / f"relay-{uuid.uuid4()}.log")
     process.start()
     try:
         wait_until(lambda: "has started" in process.output(), TIMEOUT_S, "the relay starts")

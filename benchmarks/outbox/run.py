@@ -14,9 +14,10 @@ import sys
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
+from pathlib import Path
 
 from benchmarks import report
-from benchmarks.outbox import backlogs, tables
+from benchmarks.outbox import backlogs, drains, tables
 from benchmarks.outbox.relays import TUNINGS
 from benchmarks.outbox.servers import TWO_PHASE, Delivery, Memory, Servers
 from benchmarks.outbox.tables import LOADS, NAMES, PACED, Load, Samples
@@ -77,6 +78,7 @@ def main() -> int:
     parser.add_argument(
         "--write", action="store_true", help="write the results to the page in docs/internals/benchmarks/"
     )
+    parser.add_argument("--baseline", type=Path, metavar="DIR", help="also drain with the relay of another checkout")
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.warm_up = 1, 1.0, 4.0
@@ -92,6 +94,7 @@ def main() -> int:
         samples, sizes = measure(servers, tuned, arguments.rounds, arguments.seconds)
         events = servers.check()
         servers.create_topic(backlogs.TOPIC)
+        drained = drains.measure(servers, folder, arguments.baseline, arguments.rounds, arguments.seconds * 2)
         alone = backlogs.measure(servers.kafka.bootstrap, folder, arguments.seconds * 2)
     setup = (
         f"{machine}. PostgreSQL {servers.postgres_version}, Debezium {servers.connect.version}; "
@@ -99,7 +102,7 @@ def main() -> int:
         f"slices of {arguments.seconds:g} s. Each of the {events:,} rows had exactly one event. "
         f"The fastest tuning was {', '.join(f'`{name}={value}`' for name, value in tuned.items())}."
     )
-    text = "\n\n".join([setup, *tables.speed(samples), *tables.memory(sizes), *alone])
+    text = "\n\n".join([setup, *tables.speed(samples), *tables.memory(sizes), *drained, *alone])
     print(f"# {time.monotonic() - started:.0f} s", file=sys.stderr)
     print(plain(text))
     if arguments.write:

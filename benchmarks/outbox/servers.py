@@ -54,15 +54,15 @@ class Servers:
         self._folder = folder
         self._applications: dict[str, subprocess.Popen[str]] = {}
         self._firsts = itertools.count(0, _ORDERS_PER_SLICE)
-        self._postgres = stack.enter_context(Postgres(folder / "pg", {"wal_level": "logical"}))
-        with psycopg.connect(self._postgres.conninfo) as pg:
+        self.postgres = stack.enter_context(Postgres(folder / "pg", {"wal_level": "logical"}))
+        with psycopg.connect(self.postgres.conninfo) as pg:
             pg.execute("create table orders (id bigint primary key, quantity int not null)")
             for statement in outbox.ddl("postgresql"):
                 pg.execute(statement)
             self.postgres_version = pg.info.parameter_status("server_version")
         settings = {"transaction.state.log.min.isr": "1"}
         self.kafka = stack.enter_context(Cluster(APACHE, folder / "kafka", 1, settings, options=BROKER_JVM_OPTIONS))
-        self.connect = Connect(folder / "connect", self.kafka.bootstrap, self._postgres, relays.CONNECT_JVM_OPTIONS)
+        self.connect = Connect(folder / "connect", self.kafka.bootstrap, self.postgres, relays.CONNECT_JVM_OPTIONS)
         stack.enter_context(self.connect)
         self._store = stack.enter_context(KvCluster(folder, 1))
         self.create_topic(TOPIC)
@@ -79,14 +79,14 @@ class Servers:
         if mode in TWO_PHASE:
             return nullcontext(self._store.processes[1].pid if mode == "store" else None)
         if mode == "relay":
-            return relays.relay(self._postgres.url, self.kafka.bootstrap, self._folder)
-        return relays.debezium(self.connect, self._postgres, tuning if mode == "tuned" else {})
+            return relays.relay(self.postgres.url, self.kafka.bootstrap, self._folder)
+        return relays.debezium(self.connect, self.postgres, tuning if mode == "tuned" else {})
 
     def _application(self, mode: str) -> "subprocess.Popen[str]":
         if mode not in self._applications:
             decisions = str(self._folder / "decisions") if mode == "file" else self._store.addresses[0]
             settings = Settings(
-                self._postgres.conninfo,
+                self.postgres.conninfo,
                 self.kafka.bootstrap,
                 decisions if mode in TWO_PHASE else "",
                 str(self._folder / f"{mode}.jsonl"),
@@ -118,7 +118,7 @@ class Servers:
 
     def check(self) -> int:
         """Exit with an error unless rows and events match one to one. Return their number."""
-        with psycopg.connect(self._postgres.conninfo) as pg:
+        with psycopg.connect(self.postgres.conninfo) as pg:
             rows = {order for (order,) in pg.execute("select id from orders")}
         self._consumer.check(rows)
         return len(rows)
