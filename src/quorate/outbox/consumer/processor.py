@@ -1,6 +1,9 @@
 """Applies an event in one transaction with the inbox, or stores it as a dead letter.
 
 The dead letters are in the inbox's database, so an event becomes either applied or a dead letter, and never both.
+
+On MySQL, an event is marked as done after the handler, whose DDL would commit that mark. On PostgreSQL, it is marked
+before, because a handler may set another role or ``search_path`` for its transaction.
 """
 
 import inspect
@@ -11,17 +14,19 @@ from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.outbox import connections
-from quorate.outbox.connections import Result, Statement, Steps
+from quorate.outbox.connections import Result, Statement, Steps, Value
 from quorate.outbox.consumer import outages
 from quorate.outbox.consumer.event import Event, from_json, span, to_json
 from quorate.outbox.consumer.transactions import Transaction, Transactions, resolved
-from quorate.outbox.dialects import Dialect
+from quorate.outbox.dialects import MYSQL, Dialect
 from quorate.outbox.inbox import Inbox
 
 log = logging.getLogger(__name__)
 
 _ERROR_MAX: Final = 2000
 _DEAD_LETTERS: Final = "from quorate_dead_letters where consumer = %s"
+_DELETE_DEAD_LETTER: Final = f"delete {_DEAD_LETTERS} and id = %s"
+_INSERT_ID: Final = "insert into quorate_inbox (consumer, id) values (%s, %s)"
 
 
 class HandlerError(Exception):
@@ -62,11 +67,14 @@ class Processor:
         try:
             with span(event, self._group):
                 async with self._transactions.begin() as transaction:
-                    if await self._claim(transaction, event, is_replay):
+                    mark_later = await self._operate(transaction, _is_mysql)
+                    if await self._claim(transaction, event, is_replay, mark=not mark_later):
                         await resolved(transaction.execute("savepoint quorate_handler"))
                         has_started = True
                         await self._handle(transaction, event)
                         has_finished = True
+                        if mark_later:
+                            await self._run(transaction, _DELETE_DEAD_LETTER if is_replay else _INSERT_ID, event.id)
         except Exception as error:
             if not has_started or isinstance(error, _HandlerKindError):
                 raise
@@ -87,25 +95,27 @@ class Processor:
             found = await self._run(transaction, f"select event {marked} order by failed_at limit 1", *topics)
         return from_json(found.values[0]) if found.rows else None
 
-    async def _claim(self, transaction: Transaction, event: Event, is_replay: bool) -> bool:
+    async def _claim(self, transaction: Transaction, event: Event, is_replay: bool, *, mark: bool = True) -> bool:
         """Return whether the event is still to be handled. Other instances then wait for this transaction.
 
         The wait is short, or a frozen instance would stop all our partitions. After an error, the connection is closed.
         """
         await self._execute(transaction, lambda dialect: Statement(dialect.limit_lock_wait, ()))
-        is_claimed = await self._lock(transaction, event, is_replay)
+        is_claimed = await self._lock(transaction, event, is_replay, mark)
         await self._execute(transaction, lambda dialect: Statement(dialect.restore_lock_wait, ()))
         return is_claimed
 
-    async def _lock(self, transaction: Transaction, event: Event, is_replay: bool) -> bool:
-        if not is_replay:
-            record = self._inbox.record_async if self._is_async else self._inbox.record
-            return bool(await resolved(record(transaction.connection, event.id)))
-        marked = f"{_DEAD_LETTERS} and id = %s and replay = true"
-        if not (await self._run(transaction, f"select 1 {marked} for update", event.id)).rows:
-            return False
-        await self._run(transaction, f"delete {marked}", event.id)
-        return True
+    async def _lock(self, transaction: Transaction, event: Event, is_replay: bool, mark: bool) -> bool:
+        if is_replay:
+            sql = f"select 1 {_DEAD_LETTERS} and id = %s and replay = true for update"
+            if (is_open := bool((await self._run(transaction, sql, event.id)).rows)) and mark:
+                await self._run(transaction, _DELETE_DEAD_LETTER, event.id)
+            return is_open
+        record = self._inbox.record_async if self._is_async else self._inbox.record
+        if (is_open := bool(await resolved(record(transaction.connection, event.id)))) and not mark:
+            # The row's lock remains.
+            await self._run(transaction, "delete from quorate_inbox where consumer = %s and id = %s", event.id)
+        return is_open
 
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         try:
@@ -132,12 +142,12 @@ class Processor:
         insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
         reason = describe(error)[:_ERROR_MAX].encode("unicode_escape").decode()
         async with self._transactions.begin() as transaction:
-            # A handler that has committed has also committed our claim.
+            # A handler that has committed may also have committed our claim.
             if not await self._claim(transaction, event, is_replay) and not isinstance(error, _EndedTransactionError):
                 log.warning("%s: %s has been handled, despite an error", self._group, event, exc_info=error)
                 return
             # A dead letter can outlive its id in the inbox.
-            await self._run(transaction, f"delete {_DEAD_LETTERS} and id = %s", event.id)
+            await self._run(transaction, _DELETE_DEAD_LETTER, event.id)
             await self._run(transaction, insert, event.id, event.topic, to_json(event), reason)
         log.error("%s: %s is now in quorate_dead_letters", self._group, event, exc_info=error)
 
@@ -150,9 +160,17 @@ class Processor:
         def steps(dialect: Dialect) -> Steps[Result]:
             return (yield statement(dialect))
 
+        return await self._operate(transaction, steps)
+
+    async def _operate(self, transaction: Transaction, steps: Callable[[Dialect], Steps[Value]]) -> Value:
         if self._is_async:
             return await connections.run_async(transaction.connection, steps)
         return connections.run(transaction.connection, steps)
+
+
+def _is_mysql(dialect: Dialect) -> Steps[bool]:
+    yield from ()
+    return dialect is MYSQL
 
 
 def describe(error: BaseException) -> str:

@@ -98,6 +98,9 @@ class Transactions:
             raise UsageError("database() has returned a connection of a pool, expected one that the consumer may close")
         for statement in self._setup:
             await resolved(_executor(connection)(statement))
+        if hasattr(connection, "get_autocommit"):
+            # After a deadlock, MySQL would commit each further statement of the handler.
+            await resolved(connection.autocommit(False))
         # If the function has left a transaction open, each of ours would be a savepoint in it, and never commit.
         if hasattr(connection, "commit"):
             await resolved(connection.commit())
@@ -210,7 +213,7 @@ async def _in_django(alias: str) -> AsyncIterator[Transaction]:
     if not connection.get_autocommit():
         raise UsageError("Django's connection is in a transaction, expected AUTOCOMMIT and no atomic() around run()")
     try:
-        with transaction.atomic(alias):
+        with transaction.atomic(alias), _refusing(connection, "close"):
             yield Transaction(connection, execute)
     except Exception:
         connections.close_all()  # The handler may also read from other databases.

@@ -11,7 +11,7 @@ import django
 import pymysql
 import pytest
 from django.conf import settings
-from django.db import DatabaseError, connection, models, transaction
+from django.db import DatabaseError, close_old_connections, connection, models, transaction
 
 from quorate import outbox
 from quorate.errors import UsageError
@@ -43,6 +43,8 @@ def main(address: str, kafka: str, topic: str) -> None:
                     effect.save(force_insert=True)
             case "commit":
                 database.commit()
+            case "close":
+                close_old_connections()
             case "disconnect":
                 kill = "kill connection_id()" if vendor == "mysql" else "select pg_terminate_backend(pg_backend_pid())"
                 database.cursor().execute(kill)

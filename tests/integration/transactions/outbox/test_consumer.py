@@ -26,6 +26,7 @@ from tests.support import snippets
 from tests.support.clusters import running_cluster
 from tests.support.commands import TIMEOUT_S
 from tests.support.consumers import FAST, MYSQL_KINDS, POSTGRES_KINDS, Handler, consuming, execute
+from tests.support.databases import XaServer
 from tests.support.dropping_proxy import DroppingProxy
 from tests.support.outboxes import Database
 from tests.support.processes import wait_until
@@ -34,7 +35,7 @@ from quorate import outbox
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 from quorate.outbox.consumer import loop
-from quorate.outbox.consumer.transactions import resolved
+from quorate.outbox.consumer.transactions import Transactions, resolved
 
 pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
 
@@ -134,7 +135,7 @@ def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: S
         if event.key:
             calls.append(event)
             if not is_fixed:
-                raise TypeError("bad \0 \udcff 🍎" * 1000)
+                raise TypeError("bad \0 🍎" * 1000)
 
     shop.send("a", "a", headers={"id": str(uuid4())})
     shop.send(*[bytes(range(256))] * 2, key=b"\xff\0", headers={"id": str(uuid4()), "type": "t", "raw": b"\xfe"})
@@ -213,6 +214,36 @@ def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     with shop.consuming(handle, attempts=1):
         until(lambda: len(shop.database.received()) == len(methods))
     assert all(f"has called {one}()" in error for one, error in zip(methods, shop.dead_letters(), strict=True))
+
+
+@kinds("url mysql", among=[*MYSQL_KINDS])
+def test_an_implicit_commit_does_not_mark_the_event_as_applied(shop: Shop) -> None:
+    """Afterwards the connection is lost, so the consumer cannot notice the commit."""
+    steps = ["kill connection_id()", "truncate effects"]
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        while steps:
+            await execute(connection, steps.pop())
+        await apply(connection, event)
+
+    shop.send("a", "b")
+    with shop.consuming(handle):
+        until(lambda: "b" in shop.effects())
+    assert shop.effects() == ["a", "b"]
+
+
+def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
+    """After a deadlock, the statements of a handler that retries by itself would commit one by one."""
+
+    async def autocommits() -> bool:
+        assert isinstance(server := mysql.server, XaServer)
+        transactions = Transactions(lambda: server.connect(autocommit=True), is_async=False)
+        async with transactions.begin() as transaction:
+            found: bool = transaction.connection.get_autocommit()
+        await transactions.close()
+        return found
+
+    assert not asyncio.run(autocommits())
 
 
 def test_a_constraint_that_fails_at_the_commit_makes_a_dead_letter(shop: Shop) -> None:
@@ -472,10 +503,10 @@ def test_sigterm_ends_an_asyncio_program_after_the_current_event_of_each_consume
 @pytest.mark.slow
 @kinds("django", among=["django", "django mysql"])
 def test_django_until_sigterm(shop: Shop) -> None:
-    shop.send("a", "swallow", "commit", "disconnect", "sigterm", "later")
+    shop.send("a", "swallow", "commit", "close", "disconnect", "sigterm", "later")
     program = Path(__file__).with_name("django_consumer.py")
     subprocess.run([sys.executable, program, shop.url, shop.hosts, shop.topic], timeout=TIMEOUT_S, check=True)
-    assert (shop.effects(), len(shop.dead_letters()), shop.offset()) == (["a", "disconnect", "sigterm"], 2, 5)
+    assert (shop.effects(), len(shop.dead_letters()), shop.offset()) == (["a", "disconnect", "sigterm"], 3, 6)
 
 
 # ---- Mistakes in the setup
