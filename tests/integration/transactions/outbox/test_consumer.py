@@ -236,7 +236,8 @@ def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
     """After a deadlock, the statements of a handler that retries by itself would commit one by one."""
 
     async def autocommits() -> bool:
-        assert isinstance(server := mysql.server, XaServer)
+        server = mysql.server
+        assert isinstance(server, XaServer)
         transactions = Transactions(lambda: server.connect(autocommit=True), is_async=False)
         async with transactions.begin() as transaction:
             found: bool = transaction.connection.get_autocommit()
