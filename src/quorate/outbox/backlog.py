@@ -125,8 +125,9 @@ class Backlog:
             chosen = list(dict.fromkeys(str(one).lower() for one in ids))
             if unknown := [one for one in chosen if one not in failing]:
                 raise UsageError(f"{unknown[0]!r} is not the id of a failing event; `quorate outbox status` lists them")
-            sql = "delete from quorate_outbox where sequence_number = %s"
-            return sum(table.execute(sql, failing[one]) for one in chosen)
+            # After a failover, the number can belong to another event.
+            sql = "delete from quorate_outbox where sequence_number = %s and lower(concat(id)) = %s"
+            return sum(table.execute(sql, failing[one], one) for one in chosen)
 
     def families(self) -> list[Family]:
         """Return the metrics. If the database fails, there is only ``quorate_outbox_up``."""

@@ -202,3 +202,18 @@ def test_large_changes_wait_for_no_open_transaction(mysql: Database) -> None:
         table.delete(events)
         writer.commit()
     assert mysql.payloads() == ["open"]
+
+
+def test_discard_spares_another_event_with_the_same_number(database: Database) -> None:
+    """Behind a pooler, a failover can come between its query and its delete."""
+    ids = database.add("order", (1, "kept"))
+    database.run("update quorate_outbox set error = 'too large'")
+    execute = Table.execute
+
+    def after_failover(table: Table, sql: str, *parameters: object) -> int:
+        database.run("update quorate_outbox set id = '00000000-0000-0000-0000-000000000000'")
+        return execute(table, sql, *parameters)
+
+    with patch.object(Table, "execute", after_failover):
+        assert outbox.Backlog(database.url).discard(ids) == 0
+    assert database.payloads() == ["kept"]
