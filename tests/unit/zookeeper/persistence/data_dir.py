@@ -86,6 +86,7 @@ class Session:
         self.path = path
         self.loop = asyncio.new_event_loop()
         self.env = AsyncioEnvironment(self.loop)
+        self.env.random.seed(0)
         self.disks: list[FileDisk] = [ReplaceableDisk(str(path), self.loop), ReplaceableDisk(str(path), self.loop)]
         self.power = power or Power()
         log: Disk = CutOffDisk(self.disks[0], self.power)

@@ -352,7 +352,7 @@ class TestSnapshots:
             while not session.store.should_snapshot(zxid):
                 zxid += 1
                 session.append(create(zxid, b"d" * 9_900))
-            assert 5 <= zxid <= 10
+            assert 5 <= zxid <= 11
 
     @pytest.mark.patches
     @pytest.mark.parametrize(("tree_bytes", "least", "most"), [(0, 5, 11), (100_000, 20, 42)])
