@@ -22,7 +22,7 @@ _IDLE, _ACTIVE = 0, 1
 
 
 class NoTransactionError(UsageError):
-    """The connection is in autocommit mode and outside a transaction. Nothing was written."""
+    """The connection is outside a transaction. Nothing was written."""
 
 
 class Statement(NamedTuple):
@@ -121,6 +121,16 @@ def run_async(
     function, caller = sys._getframe(1), sys._getframe(2)
     description = f"{function.f_code.co_name}() at {caller.f_code.co_filename}:{caller.f_lineno}"
     return guards.expect_await(connection, kind, description, run_operation)
+
+
+def refuse_unguarded_begin(connection: Any) -> None:
+    """Raise NoTransactionError if an event would begin a transaction of psycopg2, whose end cannot be observed."""
+    is_implicit = _kind(connection) == "psycopg2.connection" and not connection.autocommit
+    if is_implicit and connection.info.transaction_status == _IDLE:
+        raise NoTransactionError(
+            "the event would be the first statement of a new transaction, which psycopg2 discards silently unless "
+            "you commit it; add it after your change, and before its commit"
+        )
 
 
 def expect_commit(connection: Any) -> None:

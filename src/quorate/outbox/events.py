@@ -57,12 +57,14 @@ def add(
         The event's id, which is the record's header ``id``.
 
     Raises:
-        NoTransactionError: The connection is in autocommit mode, and no transaction is open.
+        NoTransactionError: No transaction is open, and the connection is psycopg2's or in autocommit mode.
         TypeError: The connection is of another kind, a header is no ``str``, or the payload has no JSON encoding.
         ValueError: A name is empty or too long, a text has no UTF-8 encoding, ``aggregate_type`` cannot be part
             of a topic's name, or a header is named ``id``, ``type`` or ``outbox.headers``.
     """
-    event_id = connections.run(connection, _insertion(aggregate_type, aggregate_id, event_type, payload, headers))
+    insertion = _insertion(aggregate_type, aggregate_id, event_type, payload, headers)
+    connections.refuse_unguarded_begin(connection)
+    event_id = connections.run(connection, insertion)
     connections.expect_commit(connection)
     return event_id
 

@@ -87,11 +87,8 @@ _subclasses: Final[WeakValueDictionary[type, type]] = WeakValueDictionary()
 
 def expect_commit(connection: Any, kind: str) -> None:
     """Note that the transaction of a connection of this kind has an event."""
-    if kind.startswith("sqlalchemy."):
-        # A savepoint may discard the event, and the owner of a session's connection may commit it later.
-        blocking = _blocking(connection)
-        if blocking.in_nested_transaction() or hasattr(getattr(blocking, "bind", None), "commit"):
-            return
+    if hasattr(getattr(_blocking(connection), "bind", None), "commit"):
+        return  # The session is bound to a connection, whose owner may commit later.
     # Two-phase commit replaces this method, and ends the transaction with its own statements. asyncpg has none.
     if kind in _SUBCLASS_FACTORIES and hasattr(connection, "commit") and "commit" not in vars(_blocking(connection)):
         _guard(connection, kind).has_event = True
@@ -268,7 +265,9 @@ def _listen(target: Any, kind: str) -> None:
     if kind.endswith("Session"):
         event.listen(target, "before_commit", _check_calls)
         event.listen(target, "after_transaction_end", _after_session_transaction)
+        event.listen(target, "after_rollback", _forget_event)
     else:
+        event.listen(target, "rollback_savepoint", _forget_event)
         event.listen(target, "commit", _before_connection_commit)
         event.listen(target, "prepare_twophase", _check_calls)
         for name in "rollback", "commit_twophase", "rollback_twophase":
@@ -277,6 +276,11 @@ def _listen(target: Any, kind: str) -> None:
 
 def _check_calls(connection: Any, *_: object) -> None:
     _transactions.get(connection, _Transaction()).check_calls()
+
+
+def _forget_event(connection: Any, *_: object) -> None:
+    """Note a rollback to a savepoint, which may have discarded the event on purpose."""
+    _transactions.get(connection, _Transaction()).has_event = False
 
 
 def _after_session_transaction(session: Any, transaction: Any) -> None:

@@ -61,11 +61,11 @@ class Client(NamedTuple):
         assert isinstance(await done(add(self.connection, "order", 1, "created", payload, **named)), UUID)
 
     async def write(self, name: str) -> None:
-        """Add an event, and record an id, which also removes the old ones."""
+        """Record an id, which also removes the old ones, and add an event."""
         inbox = outbox.Inbox("billing", retention=timedelta(days=1))
         record: Any = inbox.record_async if self.is_async else inbox.record
-        await self.add(name + PAYLOAD)
         assert [await done(record(self.connection, name)) for _ in range(2)] == [True, False]
+        await self.add(name + PAYLOAD)
 
 
 async def done(result: Any) -> Any:
@@ -204,6 +204,7 @@ def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
         async with client_of(kind, database, autocommit=False) as client:
             if kind in ASYNCPG:
                 await client.execute("begin")
+            await done(client.execute(CHANGE))
             for payload in payloads:
                 await client.add(payload, headers=headers)
             await done(client.execute("commit") if kind in ASYNCPG else client.connection.commit())
@@ -299,13 +300,39 @@ def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: D
             asyncio.run(request(error))
 
 
+@pytest.mark.parametrize("api", ["Session", "Connection"])
+def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Database, api: str) -> None:
+    engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
+    connect: Any = orm.sessionmaker(engine) if api == "Session" else engine.connect
+    with connect() as connection, connection.begin_nested() as savepoint:
+        outbox.add(connection, *EVENT)
+        savepoint.rollback()
+    with pytest.raises(outbox.UncommittedEventError), connect() as connection, connection.begin_nested():
+        outbox.add(connection, *EVENT)
+
+
+def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
+    with closing(psycopg2.connect(postgres.url.replace("+psycopg", ""))) as connection:
+        connection.cursor().execute(CHANGE)
+        connection.commit()
+        with pytest.raises(outbox.NoTransactionError, match="after your change, and before its commit"):
+            outbox.add(connection, *EVENT)
+
+
+def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        options = {"host": "127.0.0.1", "port": mysql.server.port, "user": "tester", "db": "test"}
+        async with aiomysql.create_pool(**options) as pool, pool.acquire() as connection:
+            await outbox.add_async(connection, *EVENT)
+
+    asyncio.run(main())
+    assert "closed without a commit" in caplog.text
+
+
 def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.LogCaptureFixture) -> None:
     engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
     with engine.begin() as outer, orm.Session(outer) as session:
         outbox.add(session, *EVENT)
-    with orm.Session(engine) as session, session.begin_nested() as savepoint:
-        outbox.add(session, *EVENT)
-        savepoint.rollback()
     with postgres.connect() as connection:
         connection.tpc_begin("outbox")
         outbox.add(connection, *EVENT)
@@ -332,6 +359,8 @@ def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any
 
     client = TestClient(app, raise_server_exceptions=False)
     assert [client.post(path).status_code for path in ("/conflict", "/mistake")] == [409, status]
+    with pytest.raises(outbox.UncommittedEventError):
+        TestClient(app).post("/mistake")
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
