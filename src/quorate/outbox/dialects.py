@@ -25,6 +25,9 @@ class Dialect(NamedTuple):
     limit_lock_wait: str
     """A statement that saves the limit on waiting for a lock, and sets it to one second."""
     restore_lock_wait: str
+    save_scope: tuple[str, ...] = ()
+    """Statements that save the transaction's role and schema, which a consumer's handler may change."""
+    restore_scope: tuple[str, ...] = ()
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -77,6 +80,15 @@ POSTGRESQL: Final = Dialect(
     limit_lock_wait="select set_config('lock_timeout', '1s', true) "
     "from set_config('quorate.lock_timeout', current_setting('lock_timeout'), true)",
     restore_lock_wait="select set_config('lock_timeout', current_setting('quorate.lock_timeout'), true)",
+    save_scope=(
+        "select set_config('quorate.role', current_setting('role'), true), "
+        "set_config('quorate.search_path', current_setting('search_path'), true)",
+    ),
+    restore_scope=(
+        "set constraints all immediate",  # The handler's deferred triggers need its scope.
+        "select set_config('role', current_setting('quorate.role'), true), "
+        "set_config('search_path', current_setting('quorate.search_path'), true)",
+    ),
 )
 
 MYSQL: Final = Dialect(
@@ -171,6 +183,8 @@ SQLITE: Final = POSTGRESQL._replace(
     insert_new="insert into {} on conflict do nothing",
     limit_lock_wait="select 1",  # The driver always has a limit.
     restore_lock_wait="select 1",
+    save_scope=(),
+    restore_scope=(),
 )
 """For an application's unit tests. No relay runs on it, but it has all tables, so that one migration fits all."""
 

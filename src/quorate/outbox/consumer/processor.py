@@ -2,8 +2,9 @@
 
 The dead letters are in the inbox's database, so an event becomes either applied or a dead letter, and never both.
 
-On MySQL, an event is marked as done after the handler, whose DDL would commit that mark. On PostgreSQL, it is marked
-before, because a handler may set another role or ``search_path`` for its transaction.
+One rule prevents loss on every database: an event is marked as done by the last statement of the transaction in which
+its handler has returned. Until then it is only locked, so nothing that a handler commits can contain the mark. A
+savepoint proves that the transaction is still the same one.
 """
 
 import inspect
@@ -12,13 +13,12 @@ import traceback
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from quorate.errors import UsageError
 from quorate.outbox import connections
 from quorate.outbox.connections import Result, Statement, Steps, Value
 from quorate.outbox.consumer import outages
 from quorate.outbox.consumer.event import Event, from_json, span, to_json
 from quorate.outbox.consumer.transactions import Transaction, Transactions, resolved
-from quorate.outbox.dialects import MYSQL, Dialect
+from quorate.outbox.dialects import Dialect
 from quorate.outbox.inbox import Inbox
 
 log = logging.getLogger(__name__)
@@ -26,14 +26,13 @@ log = logging.getLogger(__name__)
 _ERROR_MAX: Final = 2000
 _DEAD_LETTERS: Final = "from quorate_dead_letters where consumer = %s"
 _DELETE_DEAD_LETTER: Final = f"delete {_DEAD_LETTERS} and id = %s"
-_INSERT_ID: Final = "insert into quorate_inbox (consumer, id) values (%s, %s)"
 
 
 class HandlerError(Exception):
     """An attempt has failed although the database works. Only such an attempt counts towards a dead letter."""
 
 
-class _EndedTransactionError(Exception):
+class _EndedTransactionError(HandlerError):
     """The handler's SQL has ended the transaction. Another attempt could repeat what it has committed."""
 
 
@@ -63,22 +62,21 @@ class Processor:
 
     async def process(self, event: Event, *, is_last_attempt: bool, is_replay: bool = False) -> None:
         """Make one attempt. If it returns, the event is applied or a dead letter, and its offset may move."""
-        has_started = has_finished = False
+        has_returned = False
         try:
             with span(event, self._group):
                 async with self._transactions.begin() as transaction:
-                    mark_later = await self._operate(transaction, _is_mysql)
-                    if await self._claim(transaction, event, is_replay, mark=not mark_later):
-                        await resolved(transaction.execute("savepoint quorate_handler"))
-                        has_started = True
+                    if await self._lock(transaction, event, is_replay):
+                        await self._configure(transaction, lambda dialect: dialect.save_scope)
                         await self._handle(transaction, event)
-                        has_finished = True
-                        if mark_later:
-                            await self._run(transaction, _DELETE_DEAD_LETTER if is_replay else _INSERT_ID, event.id)
+                        has_returned = True
+                        await self._configure(transaction, lambda dialect: dialect.restore_scope)
+                        await self._mark_done(transaction, event, is_replay)
         except Exception as error:
-            if not has_started or isinstance(error, _HandlerKindError):
+            # A deferred constraint fails after the handler has returned.
+            if not isinstance(error, HandlerError) and not has_returned:
                 raise
-            if outages.is_outage(error) or (has_finished and outages.is_disconnection(error)):
+            if outages.is_outage(error) or outages.is_disconnection(error):
                 raise outages.OutageError(describe(error)) from error
             if not is_last_attempt and not isinstance(error, _EndedTransactionError):
                 raise HandlerError(describe(error)) from error
@@ -95,29 +93,29 @@ class Processor:
             found = await self._run(transaction, f"select event {marked} order by failed_at limit 1", *topics)
         return from_json(found.values[0]) if found.rows else None
 
-    async def _claim(self, transaction: Transaction, event: Event, is_replay: bool, *, mark: bool = True) -> bool:
+    async def _lock(self, transaction: Transaction, event: Event, is_replay: bool) -> bool:
         """Return whether the event is still to be handled. Other instances then wait for this transaction.
 
         The wait is short, or a frozen instance would stop all our partitions. After an error, the connection is closed.
         """
-        await self._execute(transaction, lambda dialect: Statement(dialect.limit_lock_wait, ()))
-        is_claimed = await self._lock(transaction, event, is_replay, mark)
-        await self._execute(transaction, lambda dialect: Statement(dialect.restore_lock_wait, ()))
-        return is_claimed
-
-    async def _lock(self, transaction: Transaction, event: Event, is_replay: bool, mark: bool) -> bool:
+        await self._configure(transaction, lambda dialect: [dialect.limit_lock_wait])
+        record = self._inbox.record_async if self._is_async else self._inbox.record
         if is_replay:
             sql = f"select 1 {_DEAD_LETTERS} and id = %s and replay = true for update"
-            if (is_open := bool((await self._run(transaction, sql, event.id)).rows)) and mark:
-                await self._run(transaction, _DELETE_DEAD_LETTER, event.id)
-            return is_open
-        record = self._inbox.record_async if self._is_async else self._inbox.record
-        if (is_open := bool(await resolved(record(transaction.connection, event.id)))) and not mark:
-            # The row's lock remains.
+            is_open = bool((await self._run(transaction, sql, event.id)).rows)
+        elif is_open := await resolved(record(transaction.connection, event.id)):
+            # The key's lock remains.
             await self._run(transaction, "delete from quorate_inbox where consumer = %s and id = %s", event.id)
+        await self._configure(transaction, lambda dialect: [dialect.restore_lock_wait])
         return is_open
 
+    async def _mark_done(self, transaction: Transaction, event: Event, is_replay: bool) -> None:
+        sql = _DELETE_DEAD_LETTER if is_replay else "insert into quorate_inbox (consumer, id) values (%s, %s)"
+        await self._run(transaction, sql, event.id)
+
     async def _handle(self, transaction: Transaction, event: Event) -> None:
+        """Run the handler. Raises HandlerError unless it returns, and leaves the transaction intact."""
+        await resolved(transaction.execute("savepoint quorate_handler"))
         try:
             result = self._handler(transaction.session or transaction.connection, event)
             if self._is_async:
@@ -131,21 +129,23 @@ class Processor:
                 raise _wrong_kind()
             if transaction.session:
                 await resolved(transaction.session.commit())
-        except Exception:
-            await _end_savepoint(transaction, "rollback to")
+        except _HandlerKindError:
             raise
-        # PostgreSQL would answer the COMMIT of a failed transaction with a rollback, and no error.
+        except Exception as error:
+            await _end_savepoint(transaction, "rollback to")
+            # A driver must not see the handler's own exception: psycopg's block would swallow a psycopg.Rollback.
+            raise HandlerError(describe(error)) from error
         if error := await _end_savepoint(transaction, "release"):
-            raise UsageError("the handler has rolled back or hidden an SQL error, expected it to raise") from error
+            raise HandlerError("the handler has rolled back or hidden an SQL error, expected it to raise") from error
 
     async def _store_dead_letter(self, event: Event, error: Exception, is_replay: bool) -> None:
         insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
         reason = describe(error)[:_ERROR_MAX].encode("unicode_escape").decode()
         async with self._transactions.begin() as transaction:
-            # A handler that has committed may also have committed our claim.
-            if not await self._claim(transaction, event, is_replay) and not isinstance(error, _EndedTransactionError):
+            if not await self._lock(transaction, event, is_replay):
                 log.warning("%s: %s has been handled, despite an error", self._group, event, exc_info=error)
                 return
+            await self._mark_done(transaction, event, is_replay)
             # A dead letter can outlive its id in the inbox.
             await self._run(transaction, _DELETE_DEAD_LETTER, event.id)
             await self._run(transaction, insert, event.id, event.topic, to_json(event), reason)
@@ -153,24 +153,23 @@ class Processor:
 
     async def _run(self, transaction: Transaction, sql: str, *parameters: object) -> Result:
         """Run a statement whose first parameter is the group."""
-        statement = Statement(sql, (self._group, *parameters), returns_rows=sql.startswith("select"))
-        return await self._execute(transaction, lambda _: statement)
 
-    async def _execute(self, transaction: Transaction, statement: Callable[[Dialect], Statement]) -> Result:
-        def steps(dialect: Dialect) -> Steps[Result]:
-            return (yield statement(dialect))
+        def steps(_: Dialect) -> Steps[Result]:
+            return (yield Statement(sql, (self._group, *parameters), returns_rows=sql.startswith("select")))
 
         return await self._operate(transaction, steps)
+
+    async def _configure(self, transaction: Transaction, statements: Callable[[Dialect], Sequence[str]]) -> None:
+        def steps(dialect: Dialect) -> Steps[None]:
+            for sql in statements(dialect):
+                yield Statement(sql, ())
+
+        await self._operate(transaction, steps)
 
     async def _operate(self, transaction: Transaction, steps: Callable[[Dialect], Steps[Value]]) -> Value:
         if self._is_async:
             return await connections.run_async(transaction.connection, steps)
         return connections.run(transaction.connection, steps)
-
-
-def _is_mysql(dialect: Dialect) -> Steps[bool]:
-    yield from ()
-    return dialect is MYSQL
 
 
 def describe(error: BaseException) -> str:

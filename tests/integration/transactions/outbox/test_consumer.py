@@ -36,6 +36,7 @@ from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 from quorate.outbox.consumer import loop
 from quorate.outbox.consumer.transactions import Transactions, resolved
+from quorate.outbox.dialects import dialect_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
 
@@ -216,20 +217,84 @@ def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     assert all(f"has called {one}()" in error for one, error in zip(methods, shop.dead_letters(), strict=True))
 
 
-@kinds("url mysql", among=[*MYSQL_KINDS])
-def test_an_implicit_commit_does_not_mark_the_event_as_applied(shop: Shop) -> None:
+@kinds("url", "url mysql")
+@pytest.mark.parametrize("is_replay", [False, True])
+def test_a_commit_of_the_handler_does_not_mark_the_event_as_done(shop: Shop, is_replay: bool) -> None:
     """Afterwards the connection is lost, so the consumer cannot notice the commit."""
-    steps = ["kill connection_id()", "truncate effects"]
+    steps = ["select nothing"] if is_replay else []
+    if "mysql" in shop.kind:
+        steps += "truncate effects", "kill connection_id()"
+    else:
+        steps += "commit", "select pg_terminate_backend(pg_backend_pid())"
 
     async def handle(connection: Any, event: outbox.Event) -> None:
         while steps:
-            await execute(connection, steps.pop())
+            await execute(connection, steps.pop(0))
         await apply(connection, event)
 
+    shop.send("a")
+    with shop.consuming(handle, attempts=1):
+        until(shop.database.received)
+        shop.database.run("update quorate_dead_letters set replay = true")
+        until(lambda: not shop.dead_letters())
+    assert shop.effects() == ["a"]
+
+
+@kinds("url", among=["url", "async url"])
+def test_a_driver_cannot_hide_an_exception_of_the_handler(shop: Shop) -> None:
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await apply(connection, event)
+        if name_of(event) == "a":
+            raise psycopg.Rollback
+
     shop.send("a", "b")
-    with shop.consuming(handle):
-        until(lambda: "b" in shop.effects())
-    assert shop.effects() == ["a", "b"]
+    with shop.consuming(handle, attempts=2):
+        until(lambda: shop.effects() == ["b"])
+    assert ["Rollback" in error for error in shop.dead_letters()] == [True]
+
+
+@kinds("url", among=POSTGRES_KINDS)
+def test_the_role_and_schema_of_a_handler_apply_to_its_triggers_but_not_to_the_inbox(shop: Shop) -> None:
+    check = "begin assert (current_user, current_schema) = ('pg_monitor', 'pg_catalog'); return null; end"
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await execute(connection, f"create function pg_temp.verify() returns trigger language plpgsql as $${check}$$")
+        await execute(
+            connection,
+            "create constraint trigger verify after insert on effects initially deferred "
+            "for each row execute function pg_temp.verify()",
+        )
+        await execute(connection, "set local role pg_monitor")
+        await execute(connection, "set local search_path = pg_catalog")
+        await execute(connection, "insert into public.effects values (1, 'a')")
+
+    shop.database.run("grant insert on effects to pg_monitor")
+    shop.send("a")
+    with shop.consuming(handle, attempts=1):
+        until(shop.database.received)
+        assert (shop.effects(), shop.dead_letters()) == (["a"], [])
+        shop.database.run("drop trigger verify on effects")
+
+
+@kinds("url", "url mysql", among=["url", "url mysql"])
+def test_a_second_copy_of_an_event_waits_for_the_handler_of_the_first(shop: Shop) -> None:
+    is_running, may_finish = threading.Event(), threading.Event()
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        is_running.set()
+        assert may_finish.wait(TIMEOUT_S)
+        await apply(connection, event)
+
+    shop.send("first", headers={"id": (held := str(uuid4()))})
+    with shop.consuming(handle), shop.database.connect() as second:
+        assert is_running.wait(TIMEOUT_S)
+        try:
+            second.cursor().execute(dialect_of(shop.database.dialect).limit_lock_wait)
+            with pytest.raises(second.OperationalError, match="timeout"):
+                outbox.Inbox(shop.topic).record(second, held)
+        finally:
+            may_finish.set()
+    assert shop.effects() == ["first"]
 
 
 def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
