@@ -218,7 +218,7 @@ def test_every_coroutine_of_a_transaction_is_tracked() -> None:
     """A new coroutine method needs ``must_await``. The exceptions are called only by the integrations."""
     for kind in (Transaction, AsyncKv, AsyncZnodes, AsyncTransaction):
         untracked = {name for name, _ in inspect.getmembers(kind, inspect.iscoroutinefunction) if name[0] != "_"}
-        assert untracked <= {"end_by_commit", "end_by_rollback"}
+        assert untracked <= {"end_by_commit", "end_by_rollback", "finish"}
 
 
 def test_call_may_be_made_outside_the_loop_that_awaits_it() -> None:

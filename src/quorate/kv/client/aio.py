@@ -400,18 +400,11 @@ class Client:
                 value = await function(transaction)
                 transaction.check_awaited()
                 if transaction.writes or (transaction.revision and transaction.local):
-                    await self._requests.commit(
-                        "transaction",
-                        transaction.conditions(),
-                        transaction.writes,
-                        deadline,
-                        seconds,
-                        turn=turn,
-                    )
+                    await transaction.finish(turn)
                 metrics.committed += 1
                 return value
             except CompactedError:
-                """The read revision was compacted. Start again at the current revision."""
+                """A key has changed, and its earlier value is no longer available. Start again."""
             except ConflictError:
                 metrics.conflicts += 1
             conflicts += 1

@@ -3,19 +3,27 @@
 The commit succeeds only if nothing that was read has changed. All reads use one revision, that of the first read. So a
 transaction sees a consistent snapshot, and a read-only transaction needs no commit.
 
-Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981).
+If that revision is compacted, the transaction repeats its reads at the current one, and goes on there if they are
+unchanged. So it fails only by a conflict, however many other keys are written in the meantime.
+
+Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981). Riegel, Felber and Fetzer,
+"A Lazy Snapshot Algorithm with Eager Validation" (2006), for the extension of a snapshot.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeVar
 
 from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
+from quorate.kv.client.errors import CompactedError, ConflictError
 from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
 from quorate.kv.client.requests import Requests
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 
+Value = TypeVar("Value")
 UNBOUNDED = 10**9 * SECOND
 """A staleness that is so large that any state satisfies it."""
 
@@ -36,12 +44,14 @@ class AsyncTransaction:
         self.revision = 0
         """The revision at which the transaction reads, or 0 before the first read."""
         self.local = local
+        self._staleness = UNBOUNDED / SECOND if local else 0.0
         self._calls = Calls()
         self._requests = requests
         self._deadline = deadline
         self._seconds = seconds
         self._reads: dict[bytes, int] = {}
-        self._ranges: dict[tuple[bytes, bytes], None] = {}
+        self._ranges: dict[tuple[bytes, bytes], tuple[int, int]] = {}
+        """The ``_summary`` of each range that was read."""
         self._writes: dict[bytes, Write] = {}
 
     @must_await("tx")
@@ -57,11 +67,7 @@ class AsyncTransaction:
         data = key_bytes(key)
         if data in self._writes:
             raise UsageError(f"the key {key!r} was written by this transaction: it has no version before the commit")
-        staleness = UNBOUNDED / SECOND if self.local else 0.0
-        item, revision = await self._requests.read(
-            data, self.revision, self._deadline, self._seconds, staleness=staleness, leader=True
-        )
-        self.revision = self.revision or revision
+        item = await self._read(partial(self._get_at, data))
         self._reads[data] = 0 if item is None else item.modified
         return item
 
@@ -76,19 +82,8 @@ class AsyncTransaction:
         """
         start = key_bytes(prefix)
         end = prefix_end(start)
-        found: list[Item] = []
-        at = start
-        while True:
-            staleness = UNBOUNDED / SECOND if self.local else 0.0
-            page = await self._requests.page(
-                at, end, self._deadline, self._seconds, revision=self.revision, staleness=staleness, leader=True
-            )
-            self.revision = self.revision or page.revision
-            found += page.items
-            if not page.next:
-                break
-            at = page.next
-        self._ranges[start, end] = None
+        found = await self._read(partial(self._list_at, start, end))
+        self._ranges[start, end] = _summary(found)
         return found
 
     @must_await("tx")
@@ -112,7 +107,72 @@ class AsyncTransaction:
         write = delete(key)
         self._writes[write.key] = write
 
+    # ---- The snapshot
+
+    async def _read(self, read_at: Callable[[int], Awaitable[tuple[Value, int]]]) -> Value:
+        """Read at the transaction's revision, which a concurrent read may choose or extend in the meantime."""
+        while True:
+            try:
+                value, revision = await read_at(self.revision)
+            except CompactedError:
+                if not await self._extend():
+                    raise
+                value, revision = await read_at(self.revision)
+            self.revision = self.revision or revision
+            if revision == self.revision:
+                return value
+
+    async def _extend(self) -> bool:
+        """Move to the current revision if nothing that was read has changed, and return whether that is so."""
+        reads, ranges, revision = self._reads.copy(), self._ranges.copy(), 0
+        for key in reads:
+            item, revision = await self._get_at(key, revision)
+            reads[key] = 0 if item is None else item.modified
+        for start, end in ranges:
+            items, revision = await self._list_at(start, end, revision)
+            ranges[start, end] = _summary(items)
+        if reads != self._reads or ranges != self._ranges:
+            return False
+        self.revision = revision
+        return True
+
+    async def _get_at(self, key: bytes, revision: int) -> tuple[Item | None, int]:
+        """Read a key at a revision, or at the current one for 0. Return that revision too."""
+        item, current = await self._requests.read(
+            key, revision, self._deadline, self._seconds, staleness=self._staleness, leader=True
+        )
+        return item, revision or current
+
+    async def _list_at(self, start: bytes, end: bytes, revision: int) -> tuple[Sequence[Item], int]:
+        """Read a range, as ``_get_at`` reads a key."""
+        found: list[Item] = []
+        while True:
+            page = await self._requests.page(
+                start, end, self._deadline, self._seconds, revision=revision, staleness=self._staleness, leader=True
+            )
+            revision = revision or page.revision
+            found += page.items
+            if not page.next:
+                return found, revision
+            start = page.next
+
     # ---- For the client
+
+    async def _commit(self, turn: int) -> None:
+        await self._requests.commit(
+            "transaction", self.conditions(), self.writes, self._deadline, self._seconds, turn=turn
+        )
+
+    async def finish(self, turn: int) -> None:
+        """Validate the reads and apply the writes. ``turn`` is a granted turn or 0. Raises ConflictError."""
+        try:
+            await self._commit(turn)
+        except ConflictError as error:
+            # The store cannot validate a range at a compacted revision, and reports its start as a missing key.
+            starts = {start for start, _ in self._ranges}
+            if any(one.version or one.key not in starts for one in error.conflicts) or not await self._extend():
+                raise
+            await self._commit(0)
 
     def check_awaited(self) -> None:
         """Raise UsageError if the function has returned without awaiting one of its calls."""
@@ -133,3 +193,8 @@ class AsyncTransaction:
     def keys(self) -> Sequence[bytes]:
         """Return the keys on which the transaction may conflict."""
         return tuple(dict.fromkeys([*self._reads, *self._writes]))
+
+
+def _summary(items: Sequence[Item]) -> tuple[int, int]:
+    """Return the number of a range's items, which a deletion lowers, and their last revision, which a put raises."""
+    return len(items), max((item.modified for item in items), default=0)
