@@ -39,6 +39,7 @@ from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.records import Page
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.client.transaction import AsyncTransaction
+from quorate.kv.protocol.commands import Write
 from quorate.testing import Kv, KvService
 
 
@@ -124,18 +125,45 @@ def test_reading_compacted_revision_raises(kv: Client) -> None:
         next(kv.watch(after=item.modified))
 
 
-def test_large_values_shorten_the_history(kv: Client) -> None:
-    kv.put("k", b"")
-    item = kv.get("k")
-    assert item is not None
-    kv.compact(item.modified)
+def test_large_values_shorten_only_their_own_history(kv: Client) -> None:
+    revision = kv.commit([], [put("k", b"1"), put("other", b"1")]).revision
+    kv.put("k", b"2")
+    kv.put("k", b"3")
     for _ in range(40):
         kv.put("other", bytes(100_000))
+    assert [item.value for item in kv.list("k", revision=revision)] == [b"1"]
+    assert next(kv.watch(key="k", after=revision)).item.value == b"2"
     with pytest.raises(CompactedError):
-        kv.get("k", revision=item.modified)
-    last = kv.get("other")
-    assert last is not None
-    assert kv.get("other", revision=last.modified - 1) is not None
+        kv.list(revision=revision)
+    with pytest.raises(CompactedError):
+        next(kv.watch(key="other", after=revision))
+    with pytest.raises(CompactedError) as raised:
+        kv.get("other", revision=revision)
+    assert [len(item.value) for item in kv.list("other", revision=raised.value.revision)] == [100_000]
+
+
+@pytest.mark.parametrize("reads_again", [True, False])
+@pytest.mark.parametrize(
+    "rival", [put("other", b""), put("a", b""), put("absent", b""), put("d/0", b""), delete("d/1")]
+)
+def test_a_compaction_restarts_a_transaction_only_after_a_conflict(
+    cluster: KvService, kv: Client, rival: Write, reads_again: bool
+) -> None:
+    def function(transaction: Transaction) -> None:
+        transaction.get("a")
+        transaction.get("absent")
+        transaction.list("d/")
+        if kv.metrics.attempts == 1:
+            other.compact(other.commit([], [rival]).revision)
+        if reads_again:
+            transaction.get("b")
+        else:
+            transaction.put("b", b"")
+
+    kv.commit([], [put(key, b"old") for key in ("a", "d/1", "d/2")])
+    with store_client(cluster) as other:
+        kv.transact(function)
+    assert kv.metrics.attempts == (1 if rival.key == b"other" else 2)
 
 
 def test_a_list_starts_again_if_its_revision_is_compacted(

@@ -17,12 +17,9 @@ from tests.support.bank import Bank
 from tests.support.clusters import running_cluster, running_ensemble, store_client
 from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS
-from tests.support.processes import wait_until
 
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
-from quorate.kv.client.errors import CompactedError
 from quorate.kv.client.sync import Client
-from quorate.kv.server.retention import HISTORY_BYTES
 from quorate.testing import KvService
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import replace
@@ -448,29 +445,3 @@ def test_closing_the_log_leaves_a_user_client_open(ours: str) -> None:
     finally:
         client.stop()
         client.close()
-
-
-@pytest.mark.slow
-def test_store_compacts_the_history_of_large_registers(store: KvService) -> None:
-    """These writes are too few revisions to cause a compaction by their number."""
-    with store_client(store) as client:
-        client.put("first", b"")
-        first = client.get("first")
-        assert first is not None
-        log, value = KvLog(client, "large"), bytes(REGISTER_BYTES_MAX)
-        writes = 2 * HISTORY_BYTES // REGISTER_BYTES_MAX
-        for version in range(writes):
-            assert do(log, "write_register", "events", "a", version, value)
-
-        def is_compacted() -> bool:
-            try:
-                client.get("first", revision=first.modified)
-            except CompactedError:
-                return True
-            return False
-
-        wait_until(is_compacted, 60, "the store compacts its history")
-        assert do(log, "read_register", "events", "a") == ("a", writes, value)
-        kept = client.get("first")
-        assert kept is not None
-        assert kept.modified == first.modified

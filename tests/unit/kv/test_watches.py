@@ -9,8 +9,7 @@ from tests.unit.kv.machines import commit
 
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.server.retention import HISTORY_BYTES
-from quorate.kv.server.watches import PROGRESS, Watch, Watches
+from quorate.kv.server.watches import Watch, Watches
 from quorate.kv.store.mvcc import MvccStore
 
 KEYS = [b"a", b"b", b"c", b"d"]
@@ -107,18 +106,6 @@ def test_watch_behind_compaction_is_notified_and_removed() -> None:
     late = Reader(b"a", b"", 2)
     watches.add(store, late.watch)
     assert late.compacted == 3
-
-
-def test_idle_watch_receives_progress_notifications() -> None:
-    store, watches = MvccStore(), Watches()
-    reader = Reader(b"quiet", b"quiet\0", 0)
-    watches.add(store, reader.watch)
-    for _ in range(2 * PROGRESS):
-        item = put(store, b"a")
-        watches.publish(store.revision, [item])
-        watches.progress(store, HISTORY_BYTES)
-    assert reader.seen == []
-    assert reader.revision == 2 * PROGRESS
 
 
 def test_change_compacted_in_same_entry_is_reported_as_compaction() -> None:

@@ -60,6 +60,13 @@ class StoredItem:
         return f"StoredItem({self.key!r}, {self.value!r}, version={self.version}, modified={self.modified})"
 
 
+def without_value(item: StoredItem) -> StoredItem:
+    """Return a copy of the item with an empty value."""
+    return StoredItem(
+        item.key, b"", item.version, item.created, item.modified, item.lease, item.flags, item.lock_index, item.holder
+    )
+
+
 def pack_item(item: StoredItem) -> bytes:
     return b"".join(pieces_of(item))
 

@@ -6,24 +6,22 @@ from quorate.kv.store.mvcc import MvccStore
 
 HISTORY_BYTES: Final = 32 << 20
 """The default limit on the memory of replaced and deleted values."""
-_REVISIONS_MIN: Final = 8
-"""The revisions that are kept whatever their size, so that one large deletion does not end every lagging watch."""
+_CHANGES_PER_REVISION: Final = 10
+"""If revisions change more keys than this on average, fewer are kept, because each change takes about 200 bytes."""
 
 
-def compaction_due(store: MvccStore, revisions: int, size: int) -> int:
+def compaction_due(store: MvccStore, revisions: int) -> int:
     """Return the revision to compact to now, or 0.
 
     Args:
         store: The leader's store.
         revisions: Between one and two times this many revisions are kept. With 0, nothing is compacted.
-        size: While the history has more bytes than this, the older half of its revisions is compacted.
     """
-    kept = store.revision - store.compacted
-    if not revisions:
-        return 0
-    if kept > 2 * revisions:
-        return store.revision - revisions
-    # The size says nothing about the readable history until the last compaction has freed its items.
-    if store.history_bytes > size and kept >= 2 * _REVISIONS_MIN and store.reclaimed:
-        return store.revision - kept // 2
+    if revisions and horizon(store, 2 * revisions) > store.compacted:
+        return horizon(store, revisions)
     return 0
+
+
+def horizon(store: MvccStore, revisions: int) -> int:
+    """Return the oldest revision of a history that is ``revisions`` long."""
+    return max(store.revision - revisions, store.revision_before(revisions * _CHANGES_PER_REVISION))

@@ -241,6 +241,8 @@ class RequestHandler(ClientConnection):
             head = wire.U64.pack(store.revision)
             if item is None:
                 self.respond(id_, wire.DONE, head + b"\0")
+            elif revision and store.is_discarded(item):
+                self.respond(id_, wire.COMPACTED, wire.U64.pack(store.discarded[key]))
             elif len(item.value) < LARGE:
                 self.respond(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
             else:
@@ -362,7 +364,10 @@ class RequestHandler(ClientConnection):
                 following = item.key
                 break
             if flags & wire.KEYS_ONLY:
-                item = _without_value(item)
+                item = items.without_value(item)
+            elif revision and store.is_discarded(item):
+                self.respond(id_, wire.COMPACTED, wire.U64.pack(store.discarded[item.key]))
+                return
             size += len(item.key) + len(item.value)
             count += 1
             pieces += items.pieces_of(item)
@@ -465,10 +470,6 @@ class RequestHandler(ClientConnection):
             else:
                 del self._turns[id_]
                 self.respond(id_, wire.BUSY)
-
-
-def _without_value(of: StoredItem) -> StoredItem:
-    return StoredItem(of.key, b"", of.version, of.created, of.modified, of.lease, of.flags, of.lock_index, of.holder)
 
 
 def _raise_too_short(body: bytes) -> NoReturn:

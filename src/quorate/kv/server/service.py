@@ -76,7 +76,7 @@ class KvService:
             replica: The replicated log.
             history: The number of revisions that compaction keeps, or 0 to keep all.
             flushed: Called when the responses of a batch are ready.
-            history_bytes: The size of the history above which it keeps fewer revisions.
+            history_bytes: The size of the replaced and deleted values above which half of them are discarded.
         """
         self.env = env
         self.replica = replica
@@ -300,6 +300,8 @@ class KvService:
                 watch.ended(store.compacted)
         elif store.revision != before and len(self.watches):
             self.watches.publish(store.revision, list(store.changes_after(before)))
+        if store.history_bytes > self._history_bytes and self._history:
+            store.discard_values(self._history_bytes // 2)
         if self.lease_waiters and self.machine.lease_revision != leases_before:
             self._notify_lease_waiters()
 
@@ -343,7 +345,7 @@ class KvService:
     def flush(self) -> None:
         if self.replica.leading:
             self._run_leader_tasks()
-        self.watches.progress(self.machine.store, self._history_bytes)
+        self.watches.progress(self.machine.store, self._history)
         self._schedule_background()
         self._flushed()
 
@@ -416,9 +418,7 @@ class KvService:
         for command in self.expiry.due(now):
             self.submit(command, _ignore_result)
         store = self.machine.store
-        if self._compacting <= store.compacted and (
-            revision := compaction_due(store, self._history, self._history_bytes)
-        ):
+        if self._compacting <= store.compacted and (revision := compaction_due(store, self._history)):
             self._compacting = revision
             body = commands.numbers_body([self._compacting])
             self.submit(commands.pack_command(commands.COMPACT, body), _ignore_result)

@@ -14,12 +14,9 @@ from collections.abc import Callable, Iterable, Sequence
 
 from quorate.kv.protocol.commands import RESERVED
 from quorate.kv.protocol.items import StoredItem
+from quorate.kv.server.retention import horizon
 from quorate.kv.store.mvcc import MvccStore
 
-PROGRESS = 1000
-"""An idle watch gets a progress notification after this many revisions, to resume from after a reconnect."""
-_PROGRESS_CHECK = 100
-"""The maximum number of revisions between two searches for idle watches."""
 CATCH_UP_ITEMS = 1000
 CATCH_UP_BYTES = 1 << 20
 """A watch catches up in chunks of about this many changes, matching or not, or bytes. A revision is never split."""
@@ -70,8 +67,8 @@ class Watches:
         self._queue: OrderedDict[Watch, None] = OrderedDict()
         """The watches that wait for their next chunk."""
         self._budget = TURN_ITEMS
-        self._progress_checked = -PROGRESS
-        """The latest search for idle watches notified those that were at or before this revision."""
+        self._progress_revision = 0
+        """The revision of the latest progress notifications."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -136,6 +133,10 @@ class Watches:
             count += 1
             last = item.modified
             if watch.start <= item.key and (not watch.end or item.key < watch.end) and not _hidden(item):
+                if store.is_discarded(item):
+                    self.remove(watch)
+                    watch.ended(store.discarded[item.key])
+                    return False
                 changes.append(item)
                 size += len(item.value)
         self._budget -= count + (size >> 10)
@@ -170,19 +171,17 @@ class Watches:
                 if positions := order[bisect_left(keys, watch.start) : stop]:
                     matched[watch] = [changes[at] for at in sorted(positions)]
 
-    def progress(self, store: MvccStore, history_limit: int) -> None:
-        """Notify idle watches before a compaction passes them. ``history_limit`` is the history's limit in bytes."""
-        revision, idle = store.revision, PROGRESS
-        if store.history_bytes > history_limit // 2:
-            # The older half of the revisions may be compacted soon, so all watches must stay in the newer one.
-            idle = min(idle, (revision - store.compacted) // 4 + 1)
-        horizon = revision - idle
-        if horizon - self._progress_checked < min(_PROGRESS_CHECK, (idle + 1) // 2):
+    def progress(self, store: MvccStore, history: int) -> None:
+        """Send the current revision to idle watches, so that they can resume after a reconnect.
+
+        This happens four times in the ``history`` revisions that a compaction keeps.
+        """
+        if not history or horizon(store, history // 4 + 1) < self._progress_revision:
             return
-        self._progress_checked = horizon
+        self._progress_revision = store.revision
         for watch in list(self._all):
-            if not watch.behind and watch.after <= horizon:
-                self._deliver(watch, revision, ())
+            if not watch.behind and watch.after < store.revision:
+                self._deliver(watch, store.revision, ())
 
     def _deliver(self, watch: Watch, revision: int, changes: Sequence[StoredItem]) -> None:
         if watch.deliver(revision, changes):

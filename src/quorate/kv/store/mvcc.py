@@ -5,15 +5,18 @@ the revision of its successor. Tombstones are kept in the same way. So a reader 
 blocks no writer: it skips newer items.
 
 A compaction takes effect at once, but its memory is reclaimed in steps. No result depends on how far that has got.
+
+A member bounds its memory by discarding old values, of the keys that have the most. Their items stay, so all other keys
+remain readable at every revision. No command reads an old value, so the members need not agree on this.
 """
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from operator import attrgetter
 from typing import Final
 
-from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.items import StoredItem, without_value
 
 _BLOCK_KEYS_MAX = 1024
 _RECLAIM_CHANGES: Final = 2000
@@ -22,9 +25,8 @@ _STEP_ITEMS: Final = 5000
 """The number of items that one step of ``restored`` or ``release`` handles."""
 _RUN_REVISIONS: Final = 16
 """The number of consecutive revisions whose changes are sorted together when a snapshot is restored."""
-_ITEM_BYTES: Final = 200
-"""The approximate memory of an item without its key and value."""
 _MODIFIED: Final = attrgetter("modified")
+_CHANGE_ORDER: Final = attrgetter("modified", "key")
 
 
 class KeyIndex:
@@ -96,7 +98,8 @@ class MvccStore:
         revision: The revision of the last change.
         compacted: The oldest revision that can be read.
         current: The current item of each existing key.
-        history_bytes: The approximate memory of the replaced items and tombstones that have not been reclaimed.
+        history_bytes: The size of the replaced and deleted values that are in memory.
+        discarded: For each key that has lost values to ``discard_values``, the first revision that still has its value.
     """
 
     __slots__ = (
@@ -108,6 +111,7 @@ class MvccStore:
         "_runs",
         "compacted",
         "current",
+        "discarded",
         "history_bytes",
         "revision",
     )
@@ -117,6 +121,7 @@ class MvccStore:
         self.compacted = 0
         self.current: dict[bytes, StoredItem] = {}
         self.history_bytes = 0
+        self.discarded: dict[bytes, int] = {}
         self._history: dict[bytes, list[StoredItem]] = {}
         """Each key's replaced items and tombstones, oldest first."""
         self._index = KeyIndex()
@@ -159,7 +164,7 @@ class MvccStore:
                 history.append(before)
                 history.append(item)
         if before is not None:
-            self.history_bytes += _size(before) if item.version else _size(before) + _size(item)
+            self.history_bytes += len(before.value)
         self._changes.append(item)
         return before
 
@@ -175,14 +180,13 @@ class MvccStore:
         before = self.current.pop(key, None)
         if before is not None:
             self._history.setdefault(key, []).append(before)
-            self.history_bytes += _size(before)
+            self.history_bytes += len(before.value)
         elif key not in self._history:
             self._index.add(key)
         if item.version:
             self.current[key] = item
         else:
             self._history.setdefault(key, []).append(item)
-            self.history_bytes += _size(item)
 
     def restored(self) -> bool:
         """Take a step of rebuilding the list of changes, after the last ``restore``. Return whether it is complete."""
@@ -202,6 +206,10 @@ class MvccStore:
         history = self._history.get(key, [])
         at = bisect_right(history, revision, key=_MODIFIED)
         return history[at - 1] if at and history[at - 1].version else None
+
+    def is_discarded(self, item: StoredItem) -> bool:
+        """Return whether an item of the history has lost its value."""
+        return item.version != 0 and item.modified < self.discarded.get(item.key, 0)
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Return an iterator over the keys in the range that exist or have a history."""
@@ -264,7 +272,38 @@ class MvccStore:
         for at in range(bisect_right(changes, revision, key=_MODIFIED), len(changes)):
             yield changes[at]
 
+    def revision_before(self, count: int) -> int:
+        """Return the last revision that at least ``count`` changes follow, or -1."""
+        return self._changes[-count].modified - 1 if count <= len(self._changes) else -1
+
     # ---- Compaction
+
+    def discard_values(self, size: int) -> None:
+        """Reduce ``history_bytes`` to ``size``, unless a snapshot is being read.
+
+        The key whose old values are the largest in total always loses its oldest one.
+        """
+        if self._pinned:
+            return
+        largest = [
+            (-sum([len(item.value) for item in history]), history[0].modified, key, 0)
+            for key, history in self._history.items()
+        ]
+        heapify(largest)
+        while self.history_bytes > size:
+            negated_size, _, key, position = heappop(largest)
+            history = self._history[key]
+            while not history[position].value:
+                position += 1
+            item = history[position]
+            history[position] = without_value(item)
+            change = bisect_left(self._changes, (item.modified, key), key=_CHANGE_ORDER)
+            if change < len(self._changes) and self._changes[change] is item:
+                self._changes[change] = history[position]
+            successor = history[position + 1] if position + 1 < len(history) else self.current[key]
+            self.discarded[key] = successor.modified
+            self.history_bytes -= len(item.value)
+            heappush(largest, (negated_size + len(item.value), successor.modified, key, position + 1))
 
     def compact(self, revision: int) -> None:
         """Make the revisions before ``revision`` unreadable, and take the first step of ``reclaim``."""
@@ -298,10 +337,11 @@ class MvccStore:
         superseded = item is not None and item.modified <= self.compacted
         count = len(history) if superseded else _first_readable(history, self.compacted)
         for at in range(count):
-            self.history_bytes -= _size(history[at])
+            self.history_bytes -= len(history[at].value)
         del history[:count]
         if not history:
             del self._history[key]
+            self.discarded.pop(key, None)
             if item is None:
                 self._index.discard(key)
 
@@ -364,10 +404,6 @@ class MvccStore:
         if item is not None and item.modified <= revision:
             items.append(item)
         return items[_first_readable(items, compacted) :]
-
-
-def _size(item: StoredItem) -> int:
-    return _ITEM_BYTES + len(item.key) + len(item.value)
 
 
 def _first_readable(items: list[StoredItem], compacted: int) -> int:

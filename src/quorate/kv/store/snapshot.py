@@ -15,6 +15,7 @@ A snapshot is a sequence of records, split into pieces of whole records. Each re
     11 row         u32 length, a row (``kv.protocol.rows``)
     12 table       u32 length, u64 revision of its last change, name
     13 stage       u32 length, the body of a STAGE whose restore is in progress
+    14 discarded   u32 length, u64 revision, key; its items before that revision have lost their values
 """
 
 from collections.abc import Iterator
@@ -45,7 +46,7 @@ _INTENT = Struct(">BHQI")
 _OUTCOME = Struct(">BHBQQ")
 _TIDIED = Struct(">BHQ")
 _SIZED = Struct(">BI")
-NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED, ROW, TABLE, STAGE = range(1, 14)
+NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED, ROW, TABLE, STAGE, DISCARDED = range(1, 15)
 
 
 def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
@@ -69,6 +70,7 @@ def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
         ),
         [_TIDIED.pack(TIDIED, len(of), before) + of for of, before in outcomes.tidied.items()],
         (b"\6" + pack_item(item) for item in store.pinned()),
+        (_sized(DISCARDED, U64.pack(revision) + key) for key, revision in store.discarded.copy().items()),
         (_sized(ROW, pack_row(name, row)) for name, row in tables.rows.copy().items()),
         (_sized(TABLE, U64.pack(revision) + name) for name, revision in tables.modified.copy().items()),
         (_sized(STAGE, body) for body in stages),
@@ -219,12 +221,16 @@ class Restorer:
             at += _TIDIED.size
             machine.outcomes.tidied[self._take(piece, at, size)] = before
             at += size
-        elif kind in (ROW, TABLE, STAGE):
+        elif kind in (ROW, TABLE, STAGE, DISCARDED):
             _, size = _SIZED.unpack_from(piece, at)
             at += _SIZED.size
             data = self._take(piece, at, size)
             if kind == ROW:
                 machine.tables.restore(*unpack_row(data))
+            elif kind == DISCARDED:
+                (revision,) = U64.unpack_from(data)
+                if revision > machine.store.compacted:
+                    machine.store.discarded[data[U64.size :]] = revision
             elif kind == TABLE:
                 (machine.tables.modified[data[U64.size :]],) = U64.unpack_from(data)
             else:

@@ -77,7 +77,7 @@ class KvConfig(NamedTuple):
     history: int = 10_000
     """The number of revisions that are kept for historical reads and watches."""
     history_mib: int = HISTORY_BYTES >> 20
-    """The size of their replaced and deleted values above which fewer are kept."""
+    """The size of their replaced and deleted values above which half of them are discarded."""
     listen: Mapping[str, str] = {}
     tls: TlsConfig | None = None
     hosts: Sequence[str] = ()
