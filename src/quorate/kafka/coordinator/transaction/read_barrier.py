@@ -26,10 +26,12 @@ _INTERVAL = 20 * MILLISECOND
 class ReadBarrier:
     """The barriers of one partition. One is in flight at a time, for all the requests that arrived before it."""
 
-    def __init__(self, env: Environment, replica: PartitionReplica, writer: CoordinatorWriter) -> None:
+    def __init__(self, env: Environment, replica: PartitionReplica, writer: CoordinatorWriter, enabled: bool) -> None:
         self._env = env
         self._partition = replica.partition
         self._writer = writer
+        self._enabled = enabled
+        """False if nothing is confirmed, as in Kafka (``quorate.safeguards``)."""
         self._waiting: list[ResultCallback] = []
         self._active = False
         """True while a barrier is in flight, and during the pause after it."""
@@ -41,8 +43,9 @@ class ReadBarrier:
         called within this call.
         """
         state = self._partition.state
-        if state is not None and len(state.replicas) == 1:
-            callback(ErrorCode.NONE)  # Another replica could take over only after it has fetched from this one.
+        # A single replica needs no barrier: another could take over only after it has fetched from this one.
+        if not self._enabled or (state is not None and len(state.replicas) == 1):
+            callback(ErrorCode.NONE)
             return
         self._waiting.append(callback)
         if not self._active:

@@ -25,3 +25,4 @@ class TransactionSettings:
         self.replication_factor: int = get("transaction.state.log.replication.factor")
         self.min_isr: int = get("transaction.state.log.min.isr")
         self.segment_bytes: int = get("transaction.state.log.segment.bytes")
+        self.safeguards: bool = get("quorate.safeguards")

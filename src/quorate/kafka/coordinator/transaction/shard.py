@@ -109,7 +109,7 @@ class TransactionShard:
         self._settings = settings
         self._markers = markers
         self._writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout)
-        self.barrier = ReadBarrier(env, replica, self._writer)
+        self.barrier = ReadBarrier(env, replica, self._writer, settings.safeguards)
         self._timers: dict[_Check, Timer] = {}
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""

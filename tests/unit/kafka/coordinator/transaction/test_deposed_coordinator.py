@@ -13,7 +13,7 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 Outcome = Callable[[], set[int] | None]
 
 
-def start(replicas: int = 3) -> tuple[Nodes, Producer, int]:
+def start(replicas: int = 3, safeguards: bool = True) -> tuple[Nodes, Producer, int]:
     """Return a producer that has committed one transaction, and its coordinator."""
     nodes = start_cluster(
         3,
@@ -24,6 +24,7 @@ def start(replicas: int = 3) -> tuple[Nodes, Producer, int]:
         broker_session_timeout_ms=2000,
         broker_heartbeat_interval_ms=500,
         request_timeout_ms=3000,
+        quorate_safeguards=safeguards,
     )
     client = Client(nodes, 1)
     create(client, "t", num_partitions=1, replication_factor=3)
@@ -111,6 +112,15 @@ def test_deposed_coordinator_gives_only_retriable_errors() -> None:
         or not codes <= ({ErrorCode.COORDINATOR_LOAD_IN_PROGRESS} if key[1] == "list" else retriable)
     }
     assert wrong == {}
+
+
+def test_without_safeguards_a_deposed_coordinator_fences_a_live_producer() -> None:
+    nodes, producer, old = start(safeguards=False)
+    producer.client = Client(nodes, depose(nodes, old))
+    assert producer.begin() == 0
+    outcomes = ask_everything(nodes, old, producer.identity())
+    nodes.advance(4)
+    assert (outcomes["commit"](), outcomes["describe"]()) == ({ErrorCode.PRODUCER_FENCED}, set())
 
 
 def test_healthy_coordinator_rejects_with_few_writes_that_its_successor_ignores() -> None:
