@@ -223,7 +223,8 @@ class InfoHandler:
         elif not replica.follows(master.address, self._resolver) and self._may_repair(replica, now):
             wait = master.config.failover_timeout_ms * MILLISECOND
             waited = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
-            left_behind = self._missed_failover(master, replica, now) or self._left_fenced(replica, now)
+            missed = self._config.guards(master.config) and self._missed_failover(master, replica, now)
+            left_behind = missed or self._left_fenced(replica, now)
             due = waited or (left_behind and self._confirmed(master, replica))
             if due:
                 if replicaof.follow(self._config, replica, master.address):

@@ -282,6 +282,22 @@ def test_replica_that_missed_the_failover_is_repaired_once_a_majority_confirms_i
     assert server.orders == ["10.0.0.2 6379"] * early
 
 
+def test_without_safeguards_a_replica_that_missed_the_failover_waits_for_the_failover_timeout() -> None:
+    bench = Bench(2, 1, down_after_ms=4000, failover_timeout_ms=20_000).start(ping_period=200)
+    bench.config.safeguards = False
+    new, server = bench.replicas
+    server.kill()
+    bench.switch(new)
+    bench.go(5000)
+    server.change(running=True)
+    bench.go(300)
+    bench.hello(bench.voters[0], new.address, 1)
+    bench.go(10_000)
+    assert server.orders == []
+    bench.go(12_000)
+    assert server.orders == ["10.0.0.2 6379"]
+
+
 def test_replica_that_a_leader_left_detached_is_repaired_after_three_seconds() -> None:
     bench = Bench(2, 0, failover_timeout_ms=60_000).start()
     fenced, other = bench.replicas
