@@ -120,6 +120,8 @@ class ControlServer:
         """The clock offset in milliseconds, by service."""
         self._elapsed: dict[str, int] = {}
         """The clock offset that all members have confirmed, by service."""
+        self._cache_resets = 0
+        """The number of times that the members were told to drop their cached responses."""
         self._held: dict[str, int] = {}
         """The checksum of the fault state that each member's process has confirmed, by member."""
         self._sent: dict[str, bytes] = {}
@@ -256,6 +258,9 @@ class ControlServer:
         if what == "clear_requests":
             self._cleared[str(request.get("service"))[:20]] = time.time()
             return (lambda: True), ""
+        if what == "reset_caches":
+            self._cache_resets += 1
+            return self._broadcast()
         if what == "may_reset":
             named = request.get("service")
             if all(child.partition("/")[0] in self._upstream for child in ([named] if named else self._children)):
@@ -425,6 +430,7 @@ class ControlServer:
             "delay_ms": self._delays.get(child.name, 0),
             "advanced_ms": self._advanced.get(service, 0),
             "elapsed_ms": self._elapsed.get(service, 0),
+            "cache_resets": self._cache_resets,
             "rules": [] if self._rules is None else self._rules.active(ruled),
             "log": request_log.path_of(self._folder, child.name),
         }

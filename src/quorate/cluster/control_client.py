@@ -15,7 +15,17 @@ from quorate.faults import request_log
 from quorate.faults.request_log import LoggedRequest
 from quorate.faults.rule_text import never_fired
 
-_QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset", "requests", "clear_requests")
+_QUERIES = (
+    "describe",
+    "events",
+    "members",
+    "rules",
+    "serve",
+    "may_reset",
+    "requests",
+    "clear_requests",
+    "reset_caches",
+)
 _TIMEOUT = 30 * SECOND
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 _POLL_INTERVAL = 10 * MILLISECOND

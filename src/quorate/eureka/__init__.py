@@ -17,7 +17,7 @@
 ``replication``, ``peers``
     replication from and to other Eureka servers;
 ``settings``
-    the peers and self-preservation.
+    the peers and the safeguards.
 
 Source: Netflix's wiki and the source of eureka-core 2.0.6 for the behavior, and Spring Cloud's server of the same
 version for the responses.

@@ -24,7 +24,7 @@ from quorate.eureka.peers import Peers
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError, vips
 from quorate.eureka.replication import Batch
 from quorate.eureka.response_cache import ResponseCache
-from quorate.eureka.settings import CACHE_PATH, EurekaSettings
+from quorate.eureka.settings import EurekaSettings
 from quorate.eureka.statuses import DOWN, STATUSES, UNKNOWN
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
@@ -98,7 +98,7 @@ class EurekaEndpoints:
         self._applications = Applications(env, registry.catalog, backlog)
         self._leases = Leases(env, registry, self._applications, settings.safeguards)
         self._safeguards = settings.safeguards
-        self._cache = ResponseCache()
+        self.cache = ResponseCache()
         self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
             ("apps",): {"GET": self._cached(self._all_applications)},
@@ -121,10 +121,6 @@ class EurekaEndpoints:
         """Serve a read from this member's copy, as Eureka does. Anything else needs a current copy."""
         if request.method in ("GET", "OPTIONS"):
             return self._authorized(request)
-        if request.method == "DELETE" and request.path == CACHE_PATH:
-            # This reveals and changes no data, so it needs neither a token nor a leader.
-            self._cache.clear()
-            return Response(200)
         failure = partial(self._error, request, 503)
         return after_barrier(self._registry.barrier.wait, partial(self._authorized, request), failure)
 
@@ -183,7 +179,7 @@ class EurekaEndpoints:
         """Return the endpoint behind the response cache, or unchanged if the safeguards are on."""
 
         def cached(call: _Call) -> Result:
-            return self._cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))
+            return self.cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))
 
         return endpoint if self._safeguards else cached
 

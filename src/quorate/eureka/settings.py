@@ -5,9 +5,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
-CACHE_PATH = "/eureka/quorate/cache"
-"""A DELETE of this path empties the response cache, so that a test does not see the lists of an earlier one."""
-
 
 class Peer(NamedTuple):
     """The address of a peer Eureka server."""
@@ -24,10 +21,9 @@ class Peer(NamedTuple):
 
 
 class EurekaSettings(NamedTuple):
-    """The peers, and whether no lease is evicted while more than 15 % are overdue."""
+    """The settings of one server."""
 
     peers: Sequence[Peer] = ()
-    self_preservation: bool = False
     safeguards: bool = True
     """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
 

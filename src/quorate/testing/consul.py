@@ -13,7 +13,6 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.consul import STATUS_PATH
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
-from quorate.eureka.settings import CACHE_PATH
 from quorate.faults import HELPER
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, wait_for
@@ -92,14 +91,16 @@ class RegistryService(HostsService):
         return {name: value for name, value in values.items() if value}
 
     def advance(self, seconds: float) -> None:
-        """Advance the clock, expiring the sessions, TTL checks and Eureka leases whose time has passed."""
+        """Advance the clock, expiring the sessions and TTL checks whose time has passed.
+
+        As in Eureka, self-preservation keeps the leases of a few instances, unless ``eureka.self_preservation`` is off.
+        """
         super().advance(seconds)
         # This write is ordered after the servers' expiries in the log.
         self._request(self.leader.ports["http"], "DELETE", "/v1/kv/quorate/advance")
         for row in self._control.request("members"):
             if row["address"] in self.addresses and row["serves"] and not row["lost"]:
                 wait_for(partial(self._is_synced, row["ports"]["http"]), f"{row['name']} did not update the catalog")
-                self._request(row["ports"]["http"], "DELETE", CACHE_PATH)
 
     def _is_synced(self, port: int) -> bool:
         """Return whether the catalog shows the checks of an agent with their current status."""
@@ -168,5 +169,4 @@ class RegistryService(HostsService):
             list(threads.map(remove, instances))
         for node in {node["Node"] for node in leader("GET", "/v1/catalog/nodes")} - servers:
             leader("PUT", "/v1/catalog/deregister", {"Node": node})
-        for agent in agents:
-            agent("DELETE", CACHE_PATH)
+        self._control.request("reset_caches")

@@ -27,7 +27,7 @@ from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
-from quorate.testing import Cluster, ClusterError, Kafka, ZooKeeper
+from quorate.testing import Cluster, ClusterError, Kafka, Registry, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
@@ -38,7 +38,8 @@ WITH_QUORUM = ("kv", "registry", "zookeeper")
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
     zookeeper = ZooKeeper(3, config={"extendedTypesEnabled": True})
-    with Cluster(kv=3, registry=3, zookeeper=zookeeper, kafka=3) as cluster:
+    registry = Registry(3, config={"eureka.self_preservation": False})
+    with Cluster(kv=3, registry=registry, zookeeper=zookeeper, kafka=3) as cluster:
         yield cluster
 
 
@@ -210,6 +211,16 @@ def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_re
             assert eureka.get("SHOP").status_code == 200
             remove()
             assert eureka.get("SHOP").status_code == 404
+
+
+def test_an_agents_cache_follows_the_clock_and_a_reset_empties_it(cluster: Cluster) -> None:
+    registry = cluster.registry
+    get = partial(httpx.get, f"http://{registry.leader.address}/v1/catalog/datacenters?cached", timeout=TIMEOUT_S)
+    get().raise_for_status()
+    registry.advance(600)
+    assert int(get().headers["Age"]) >= 600
+    registry.reset()
+    assert get().headers["X-Cache"] == "MISS"
 
 
 @pytest.mark.slow

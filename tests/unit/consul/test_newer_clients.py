@@ -13,7 +13,7 @@ from quorate.consul.config.model import AclConfig
 from quorate.consul.endpoints.acl.token_store import TOKENS
 from quorate.consul.errors import HttpError
 from quorate.consul.kv.json import NO_LEASE, known_lease_of
-from quorate.net.http.message import Request
+from quorate.net.http.message import Pending, Request, Response
 
 REGISTER = "/v1/agent/service/register"
 RULES = {
@@ -104,6 +104,8 @@ def test_a_cached_read_outlasts_the_servers(down_policy: str, status: int) -> No
     agent.put(REGISTER, {"Name": "web", "Port": 80}, "web")
     assert [headers_of(agent, target, "web")["X-Cache"] for _ in range(2)] == ["MISS", "HIT"]
     agent.put(REGISTER, {"Name": "web", "Port": 81}, "web")
+    assert agent.get(target, "web")[0]["Service"]["Port"] == 80, "the cache lags behind the client's own write"
+    cluster.world.advance(0.1)
     assert agent.get(target, "web")[0]["Service"]["Port"] == 81
     cluster.kill()
     cluster.world.advance(20)
@@ -113,6 +115,26 @@ def test_a_cached_read_outlasts_the_servers(down_policy: str, status: int) -> No
     if status == 200:
         assert agent.get(target, "web")[0]["Service"]["Port"] == 81
         assert int(headers_of(agent, target, "web")["Age"]) >= 20
+
+
+def test_without_servers_cache_control_limits_the_age_of_a_prepared_querys_result() -> None:
+    cluster = Cluster()
+    agent = cluster.agent("a")
+    assert agent.request("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}}).status == 200
+
+    def status(cache_control: str) -> int:
+        def route(request: Request) -> Response | Pending:
+            request.headers["cache-control"] = cache_control
+            return agent.agent.route(request)
+
+        agent.route = route
+        return agent.request("GET", "/v1/query/q/execute?cached").status
+
+    assert status("") == 200
+    cluster.kill()
+    cluster.world.advance(20)
+    assert [status(one) for one in ("", "max-age=900", "max-age=10, stale-if-error=900")] == [200] * 3
+    assert [status(one) for one in ("must-revalidate", "max-age=10", "max-age=10, stale-if-error=15")] == [500] * 3
 
 
 def test_a_header_shows_that_acls_have_hidden_entries() -> None:

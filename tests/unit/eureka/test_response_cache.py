@@ -7,8 +7,11 @@ from lab.simulation.registry.instances import register
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints
+from quorate.eureka.listing import JSON, Format
+from quorate.eureka.response_cache import BYTES_MAX, UPDATE_INTERVAL, ResponseCache
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
+from quorate.net.http.message import Response
 from quorate.registry.state.records import Instance
 
 
@@ -31,3 +34,16 @@ def test_only_the_safeguards_list_a_new_instance_at_once(safeguards: bool) -> No
         assert listed() == [safeguards] * 4
         servers.advance(1)
         assert all(listed())
+
+
+@pytest.mark.parametrize(("path_size", "body_size"), [(1, BYTES_MAX // 4), (BYTES_MAX // 4, 0)])
+def test_each_interval_keeps_only_the_responses_that_fit(path_size: int, body_size: int) -> None:
+    cache = ResponseCache()
+
+    def is_kept(now: int, path: str) -> bool:
+        key = path, Format(JSON, False)
+        first, second = (cache.get(now, key, lambda: Response(200, bytes(body_size))) for _ in range(2))
+        return first is second
+
+    for now in (0, UPDATE_INTERVAL):
+        assert [is_kept(now, letter * path_size) for letter in "abcd"] == [True, True, True, False]

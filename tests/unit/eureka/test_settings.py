@@ -21,6 +21,14 @@ def test_invalid_peer_url_is_rejected(text: str) -> None:
         load([*AGENT, f'-hcl=eureka {{ peers = ["{text}"] }}'])
 
 
+@pytest.mark.parametrize(
+    ("block", "expected"),
+    [("", False), ("safeguards = false", True), ("safeguards = false, self_preservation = false", False)],
+)
+def test_self_preservation_is_the_default_only_without_safeguards(block: str, expected: bool) -> None:
+    assert load([*AGENT, f"-hcl=eureka {{ {block} }}"]).eureka.self_preservation == expected
+
+
 def test_invalid_listen_address_is_rejected() -> None:
     with pytest.raises(ConfigError, match=r"eureka\.listen: expected .host:port."):
         load([*AGENT, '-hcl=eureka { listen = "8761" }'])

@@ -7,7 +7,7 @@ from typing import Final
 from quorate.common.environment import Environment
 from quorate.consul.agent.agent_link import AgentLink
 from quorate.consul.agent.aliases import AliasChecks
-from quorate.consul.agent.cached_reads import CACHED_PATHS, CachedReads
+from quorate.consul.agent.cached_reads import CachedReads, is_cached_read
 from quorate.consul.agent.debug_config import debug_config
 from quorate.consul.agent.definitions import Definitions
 from quorate.consul.agent.endpoints.routes import agent_endpoints
@@ -18,7 +18,6 @@ from quorate.consul.agent.tokens import AgentTokens
 from quorate.consul.config.model import AgentConfig, Limits
 from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, CONSOLE_PATH, EUREKA_BODY_MAX, EUREKA_PATH, SNAPSHOT_PATH
-from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.rpc.protocol import TOKEN_HEADER
@@ -77,7 +76,8 @@ class LocalAgent:
         }
         self.router = Router({**own, **self.link.endpoints(), **endpoints}, self.link.access, config.datacenter)
         self._authorized = self.link.access.guard(self.router)
-        self._cached = self.link.access.guard(CachedReads(env, self.link.access, self.link.pool, self.link.forward))
+        self.cache = CachedReads(env, self.link.access, self.link.pool, self.link.forward)
+        self._cached = self.link.access.guard(self.cache)
         self._body_limits = _body_limits(config.limits, self.link.forward)
         self.max_body = min(self.router.max_body, self._body_limits.max_body)
         self.server_larger: OversizeHandler | None = None
@@ -96,8 +96,8 @@ class LocalAgent:
         """Handle any request to the agent's HTTP API."""
         if request.path in ("/", "/ui"):
             return Response(301, headers=(("Location", CONSOLE_PATH),))
-        if has(request, "cached") and request.path.startswith(CACHED_PATHS) and not has(request, "consistent"):
-            return self._cached(request) if request.method == "GET" else self.link.forward(request)
+        if is_cached_read(request):
+            return self._cached(request)
         return self._authorized(request) if request.path.startswith(_LOCAL) else self.link.forward(request)
 
     def forward_dns(self, request: Request) -> Response | Pending:
@@ -118,9 +118,10 @@ class LocalAgent:
         self._tokens_changed()
 
     def age(self, duration: int) -> None:
-        """Move the deadlines of the checks ``duration`` nanoseconds earlier, because a test has advanced the clock."""
+        """Make the checks and the cache ``duration`` nanoseconds older, because a test has advanced the clock."""
         self._health.age(duration)
         self.state.age(duration)
+        self.cache.age(duration)
 
     def _tokens_changed(self) -> None:
         self.config = self._tokens.config

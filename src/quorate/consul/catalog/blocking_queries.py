@@ -142,7 +142,7 @@ class _ListQuery(CatalogQuery):
         backend = shared.backend
         super().__init__(backend, request, (), _nothing)
         mode = "stale" if self._staleness else "consistent" if has(request, "consistent") else "leader"
-        self._extra = _EXTRA[mode, has(request, "cached")]
+        self._extra = _EXTRA[mode]
         self._shared = shared
         self._request = request
         self._acl_filter = acl_filter
@@ -175,9 +175,4 @@ def _nothing() -> QueryResult:
     raise NotImplementedError("_ListQuery.read does not use the reader")
 
 
-_MODE, _CACHED = "X-Consul-Effective-Consistency", ("X-Cache", "MISS")
-_EXTRA = {
-    (mode, cached): ((_MODE, mode), _CACHED) if cached else ((_MODE, mode),)
-    for mode in ("stale", "consistent", "leader")
-    for cached in (False, True)
-}
+_EXTRA = {mode: (("X-Consul-Effective-Consistency", mode),) for mode in ("stale", "consistent", "leader")}

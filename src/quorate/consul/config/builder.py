@@ -287,11 +287,12 @@ def _eureka(settings: Settings, server: bool) -> EurekaConfig:
     for key in ("eureka.peers", "eureka.self_preservation"):
         if settings.get(key) and not server:
             settings.warn(settings.values[key], "no effect: only a server uses it")
+    safeguards = settings.get("eureka.safeguards", default=True)
     return EurekaConfig(
         split_host_port(listen) if listen else None,
         tuple(peer.value for peer in peers),
-        settings.get("eureka.self_preservation", default=False),
-        settings.get("eureka.safeguards", default=True),
+        settings.get("eureka.self_preservation", default=not safeguards),
+        safeguards,
     )
 
 

@@ -148,7 +148,7 @@ _WARNED: Final = {
         INT: "cache.entry_fetch_max_burst",
         FLOAT: "cache.entry_fetch_rate",
         DURATION: "dns_config.cache_max_age dns_config.max_stale discovery_max_stale",
-    }, "servers respond from memory, and agents revalidate each ?cached response"),
+    }, "servers respond from memory, and an agent's cache has no settings"),
     **_keys({BOOL: "dns_config.allow_stale"}, "any server responds to DNS queries", in_effect=True),
     **_keys({
         STRING: "dns_config.recursor_strategy",

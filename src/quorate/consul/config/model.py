@@ -163,7 +163,7 @@ class EurekaConfig(NamedTuple):
     peers: tuple[str, ...] = ()
     """The URLs of Netflix Eureka servers that treat the servers as their peers."""
     self_preservation: bool = False
-    """Whether the servers evict no lease while more than 15 % are overdue."""
+    """Whether the servers evict no lease while more than 15 % are overdue. It defaults to True without safeguards."""
     safeguards: bool = True
     """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
 

@@ -49,8 +49,9 @@ def _nanoseconds(request: Request, name: str, error_text: str) -> int:
 
 def staleness(request: Request) -> int:
     """Return the maximum age of the data that the client accepts, in nanoseconds. Raises HttpError."""
-    if has(request, "stale") and has(request, "consistent"):
-        raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
+    for mode in ("stale", "cached"):
+        if has(request, "consistent") and has(request, mode):
+            raise HttpError(400, f"Cannot specify ?{mode} with ?consistent, conflicting semantics.")
     limit = _nanoseconds(request, "max_stale", f'Invalid max_stale value "{request.argument("max_stale")}"')
     return limit if limit > 0 else STALE if has(request, "stale") else 0
 

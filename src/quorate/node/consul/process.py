@@ -131,6 +131,7 @@ class AgentProcess:
         if not config.log.json:
             print(_banner(config), flush=True)  # noqa: T201
         env.advanced.append(self.agent.age)
+        env.cache_resets.append(self.agent.cache.clear)
         if not config.server:
             env.report_role("client")
         elif env.manager is not None:

@@ -71,7 +71,7 @@ class RegistryPart:
             env, keys.service, keys.forwarder, config.node_name, reachable, config.eureka.self_preservation
         )
         peers = [peer_of(url) for url in config.eureka.peers]
-        eureka = EurekaSettings(peers, config.eureka.self_preservation, config.eureka.safeguards)
+        eureka = EurekaSettings(peers, config.eureka.safeguards)
         self._eureka = EurekaEndpoints(env, registry, eureka, backlog, access)
         self.catalog = CatalogBackend(env, registry, backlog, config.datacenter)
         ttl_min, limits = int(config.session_ttl_min * SECOND), config.limits
@@ -91,7 +91,8 @@ class RegistryPart:
             path = zookeeper.curator_path or _CURATOR_PATH
             self._bridge = bridge.CuratorBridge(registry, servers, path, zookeeper.credentials, zookeeper.spring)
         registry.start()
-        env.advanced.append(registry.health.age)
+        env.advanced += [registry.health.age, self._eureka.cache.age]
+        env.cache_resets.append(self._eureka.cache.clear)
 
     def route(self, request: Request) -> Response | Pending:
         """Handle a request that an agent has forwarded for its client."""

@@ -108,6 +108,8 @@ class AsyncioEnvironment:
         """
         self.advanced: list[Callable[[int], None]] = []
         """Called with the same duration once all members of the service have advanced, to expire what is due."""
+        self.cache_resets: list[Callable[[], None]] = []
+        """Called when a test has reset the service, to drop the responses that are cached."""
         self.ending: set[object] = set()
         """One token for each expiry that completes asynchronously. The test's call returns when the set is empty."""
         self.interception: Interception | None = None

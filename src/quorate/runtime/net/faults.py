@@ -48,6 +48,7 @@ class Faults:
         """The offset of the wall clock, or -1 until it is known."""
         self._elapsed_ms = 0
         """The offset that all members of the service have applied."""
+        self._cache_resets = 0
         self.ports: frozenset[int] = frozenset()
         self.clients = False
         """True if the process is cut off from its clients."""
@@ -78,6 +79,10 @@ class Faults:
         self.interception.state = state
         self.interception.changed(state)
         self._advance(state["advanced_ms"], state["elapsed_ms"])
+        if self._cache_resets != state["cache_resets"]:
+            self._cache_resets = state["cache_resets"]
+            for reset in self._environment.cache_resets:
+                reset()
         for gate in list(self.gates):
             gate.changed()
         self._unacknowledged = zlib.crc32(message).to_bytes(4)
