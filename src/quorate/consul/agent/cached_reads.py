@@ -43,8 +43,8 @@ class _AgeLimits(NamedTuple):
 
 def is_cached_read(request: Request) -> bool:
     """Return whether the request asks for the cache. Most endpoints ignore ``?cached``."""
-    requested = request.method == "GET" and has(request, "cached")
-    return requested and any(paths.fullmatch(request.path) for paths in (_SIMPLE, _REFRESHED))
+    has_flag = request.method == "GET" and has(request, "cached")
+    return has_flag and any(paths.fullmatch(request.path) for paths in (_SIMPLE, _REFRESHED))
 
 
 class CachedReads:
