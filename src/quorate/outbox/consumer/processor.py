@@ -135,8 +135,8 @@ class Processor:
             await _end_savepoint(transaction, "rollback to")
             # A driver must not see the handler's own exception: psycopg's block would swallow a psycopg.Rollback.
             raise HandlerError(describe(error)) from error
-        if error := await _end_savepoint(transaction, "release"):
-            raise HandlerError("the handler has rolled back or hidden an SQL error, expected it to raise") from error
+        if cause := await _end_savepoint(transaction, "release"):
+            raise HandlerError("the handler has rolled back or hidden an SQL error, expected it to raise") from cause
 
     async def _store_dead_letter(self, event: Event, error: Exception, is_replay: bool) -> None:
         insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
