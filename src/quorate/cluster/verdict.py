@@ -25,6 +25,10 @@ class Verdict(NamedTuple):
     green: bool
     """True if a write through each member would succeed, and the members agree on who belongs and who leads."""
 
+    def with_problem(self, member: str, text: str) -> "Verdict":
+        """Return this verdict with a further problem, which makes it red."""
+        return Verdict(self.states, {**self.problems, text: [*self.problems.get(text, ()), member]}, False)
+
     def label(self, member: str, role: str) -> str:
         """Return a member's role, with its state unless it is serving. ``role`` is empty if it has none."""
         state = self.states[member]

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 from urllib.parse import quote
+from uuid import UUID
 from xml.etree import ElementTree
 
 from quorate.errors import RemoteProtocolError
@@ -100,6 +101,10 @@ class ConsulInspector:
     async def delete_prefix(self, prefix: str) -> None:
         """Delete all keys with ``prefix``."""
         require_registry(await self._request("DELETE", _key_path(prefix), {"recurse": ""}))
+
+    async def write_nothing(self) -> None:
+        """Commit a log entry that changes nothing: the end of a session that does not exist."""
+        require_registry(await self._request("PUT", f"/v1/session/destroy/{UUID(int=0)}", None))
 
     async def _request(self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"") -> Response:
         try:

@@ -323,6 +323,10 @@ class ZooKeeperClient:
                 await asyncio.gather(*map(delete_descendant, found[at : at + _PIPELINE]))
         await self._call(requests.delete(self._full(path), version), f"delete znode {path}")
 
+    async def write_nothing(self) -> None:
+        """Commit a transaction that changes no znode."""
+        await self._call(requests.multi([requests.check("/")]), "commit a transaction")
+
     # ---- the ensemble
 
     @property

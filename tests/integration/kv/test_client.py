@@ -132,7 +132,9 @@ def test_large_values_shorten_only_their_own_history(kv: Client) -> None:
     for _ in range(40):
         kv.put("other", bytes(100_000))
     assert [item.value for item in kv.list("k", revision=revision)] == [b"1"]
-    assert next(kv.watch(key="k", after=revision)).item.value == b"2"
+    item = next(kv.watch(key="k", after=revision)).item
+    assert item is not None
+    assert item.value == b"2"
     with pytest.raises(CompactedError):
         kv.list(revision=revision)
     with pytest.raises(CompactedError):

@@ -107,3 +107,14 @@ def test_dead_replicas_are_not_healthy(kind: str, tmp_path: Path) -> None:
         second.kill()
         until_shown(lambda: get(ui.url).text, ">2 servers down, no failover<")
         until_shown(lambda: get(ui.url + PAGES["masters"]).text, ">replica down<", ">impossible<")
+
+
+@pytest.mark.slow
+def test_master_that_refuses_writes_is_not_healthy(tmp_path: Path) -> None:
+    with Fleet(tmp_path, [OURS], 1, VALKEY, 1, 60_000) as fleet:
+        (sentinel,), (master, _) = fleet.sentinels, fleet.servers
+        assert status(sentinel, "--wait", str(TIMEOUT_S)).returncode == 0
+        assert master.execute("DBSIZE") == 0
+        master.execute("CONFIG", "SET", "min-replicas-to-write", 2)
+        until_shown(lambda: status(sentinel).stdout, "a new client fails", "NOREPLICAS")
+        assert [status(sentinel, *options).returncode for options in ([], ["--members-only"])] == [1, 0]

@@ -1,5 +1,7 @@
 """``quorate status``: prints one line per member of any service, and the problems that ``cluster.verdict`` finds.
 
+If the members of a service report no problem, ``inspection.client_path`` tries what a client does.
+
 Without addresses, it shows the members of the running ``quorate up``. It also works with Apache ZooKeeper; a
 server that allows only ``srvr`` (the default) fills fewer columns.
 """
@@ -9,7 +11,7 @@ import re
 import selectors
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -58,7 +60,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--members-only",
         action="store_true",
-        help="succeed despite problems of partitions or Redis servers, as a container's health check should",
+        help="try no client, and succeed despite problems of partitions or Redis servers, as a readiness probe should",
     )
     output.add_argument(parser)
     tls.add_arguments(parser)
@@ -84,8 +86,11 @@ def run(arguments: argparse.Namespace) -> int:
             continue
         _probe_all(members, arguments.timeout, context)
         verdicts = _verdicts(members, arguments.members_only, discovered=not explicit_members)
+        is_last = time.monotonic() >= until
+        if not arguments.members_only and (is_last or all(verdict.green for verdict in verdicts.values())):
+            _try_clients(members, verdicts, arguments.timeout, context)
         red = [verdict for verdict in verdicts.values() if not verdict.green]
-        if not red or time.monotonic() >= until:
+        if not red or is_last:
             break
         if not notified and sys.stderr.isatty():
             notified = True
@@ -97,7 +102,33 @@ def run(arguments: argparse.Namespace) -> int:
             output.print_json(member.fields(verdicts[member.service.name]))
     else:
         sys.stdout.write("\n".join(_table(members, SERVICES[name], verdict) for name, verdict in verdicts.items()))
+    for denial in dict.fromkeys(member.denial for member in members if member.denial):
+        sys.stderr.write(f"quorate: warning: a client's requests were not all tried: {printable(denial)}\n")
     return 1 if red else 0
+
+
+def _try_clients(
+    members: "list[_Member]", verdicts: dict[str, Verdict], timeout: float, context: "ssl.SSLContext | None"
+) -> None:
+    """Try a client of each member whose service is green, and add the failures to ``verdicts``."""
+    tried = [member for member in members if verdicts[member.service.name].green]
+    if not tried:
+        return
+    from quorate.inspection.client_path import ClientTarget, try_clients
+    from quorate.inspection.errors import AccessDeniedError
+
+    targets = []
+    for member in tried:
+        service = member.service
+        address = service.advertised(member.responses[service.name]) or member.shown
+        secured = service.probes[0].tls or context
+        targets.append(ClientTarget(service.name, member.role, address, secured, member.credentials, timeout))
+    for member, error in zip(tried, try_clients(targets), strict=True):
+        if isinstance(error, AccessDeniedError):
+            member.denial = str(error)
+        elif error is not None:
+            name = member.service.name
+            verdicts[name] = verdicts[name].with_problem(member.shown, f"a new client fails: {error}")
 
 
 def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool) -> dict[str, Verdict]:
@@ -126,11 +157,12 @@ def _parse_members(addresses: list[str]) -> "list[_Member]":
 
 def _discovered(data_dir: str | None) -> "list[_Member]":
     cluster = discovery.find(data_dir)
-    return [
-        _Member(*_address(address), (secured_probes(service, cluster.credentials.get(service.name, {})),))
-        for service in SERVICES.values()
-        for address in cluster.endpoints.get(next(iter(service.endpoints)), ())
-    ]
+    members = []
+    for service in SERVICES.values():
+        credentials = cluster.credentials.get(service.name, {})
+        for address in cluster.endpoints.get(next(iter(service.endpoints)), ()):
+            members.append(_Member(*_address(address), (secured_probes(service, credentials),), credentials))
+    return members
 
 
 class _Member:
@@ -139,7 +171,8 @@ class _Member:
     ``kinds`` are the candidate services; the one that can parse the response is chosen.
     """
 
-    def __init__(self, host: str, port: int, kinds: tuple[Service, ...]) -> None:
+    def __init__(self, host: str, port: int, kinds: tuple[Service, ...], credentials: Mapping[str, str] = {}) -> None:
+        self.credentials = credentials
         self.host = host
         self.port = port
         self.shown = join_host_port(host, port)
@@ -156,6 +189,8 @@ class _Member:
         self.service = self.likely[0][0]
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
+        self.denial = ""
+        """The reason why the member did not permit a request of the client trial."""
         self.found: tuple[str, ...] = ()
         self.awaited: set[tuple[str, int]] = set()
         """The service name and the index of each probe that has not ended."""

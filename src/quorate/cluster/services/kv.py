@@ -105,6 +105,11 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         return None
 
 
+def _advertised(responses: Sequence[bytes]) -> str:
+    found = json.loads(_status_text(responses))
+    return next((member.get("client", "") for member in found["members"] if member["id"] == found["id"]), "")
+
+
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     from quorate.consensus.paxos.messages import round_of
 
@@ -127,6 +132,7 @@ SERVICE = Service(
     ),
     status=_status,
     health=lambda responses: Health.of(json.loads(_status_text(responses))["health"]),
+    advertised=_advertised,
     managed=r"node\.(id|data_dir)|cluster(_key)?|(members|listen)(\..*)?",
     credentials=lambda layout: layout.credentials("kv"),
     measure=LagMeasure("entries", _progress),

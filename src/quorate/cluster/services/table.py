@@ -41,7 +41,7 @@ class Security(NamedTuple):
 
 
 class ClusterOptions(NamedTuple):
-    """The options of ``quorate up`` that shape the members' configuration. They apply to one start."""
+    """The options of ``quorate up`` that shape the members' configuration."""
 
     settings: Mapping[str, Mapping[str, str]] = {}
     """The user's settings by service and key. They replace the generated ones."""
@@ -205,6 +205,8 @@ class Service(NamedTuple):
     """The delay in seconds before a member that died is restarted."""
     health: Callable[[Sequence[bytes]], Health] = lambda responses: Health()
     """Extracts the member's evidence from responses to ``probes`` that ``status`` has accepted."""
+    advertised: Callable[[Sequence[bytes]], str] = lambda responses: ""
+    """Extracts the member's address for clients, if that may differ from the one that was probed."""
     managed: str = ""
     """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
     credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}

@@ -118,8 +118,9 @@ async def list_offsets(
     async def attempt() -> None:
         missing = [key for key in partitions if key not in found]
         names = {name for name, _ in missing}
-        known = await find_all(connections, names) if partial else [await find(connections, name) for name in names]
-        by_name = {topic.name: topic for topic in known}
+        by_name = {topic.name: topic for topic in await find_all(connections, names)}
+        if not partial:
+            by_name |= {name: await find(connections, name) for name in names - by_name.keys()}
         by_leader: dict[str, dict[str, list[Message]]] = {}
         for name, partition in missing:
             try:

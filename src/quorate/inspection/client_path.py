@@ -1,0 +1,127 @@
+"""Does what a new client of each service does, at the advertised addresses, without changing any user data.
+
+The members' own reports cover only the problems that they know of. These trials find the others, also on the originals.
+Each write passes through the same checks and the same log as an application's, but has nothing to change.
+"""
+
+import asyncio
+import os
+import secrets
+import ssl
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from quorate.errors import QuorateError
+from quorate.inspection.errors import AccessDeniedError
+
+
+class ClientTarget(NamedTuple):
+    """A serving member. ``credentials`` are those of ``Service.credentials``, and ``timeout`` is in seconds."""
+
+    service: str
+    role: str
+    address: str
+    tls: ssl.SSLContext | None
+    credentials: Mapping[str, str]
+    timeout: float
+
+
+def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
+    """Return the error of a client of each member, if any. An ``AccessDeniedError`` says nothing about its health."""
+
+    async def attempt(target: ClientTarget) -> QuorateError | None:
+        try:
+            await _TRIALS[target.service](target)
+        except QuorateError as error:
+            return error
+        return None
+
+    async def attempt_all() -> list[QuorateError | None]:
+        return await asyncio.gather(*map(attempt, targets))
+
+    return asyncio.run(attempt_all())
+
+
+def _unused_key() -> str:
+    return f"quorate-status-{secrets.token_hex(16)}"
+
+
+# Each trial imports its own client, because loading all of them would take longer than the trials.
+
+
+async def _zookeeper(target: ClientTarget) -> None:
+    from quorate.inspection.zookeeper import ZooKeeperClient
+
+    found = target.credentials
+    login = [("sasl", f"{found['user']}:{found['password']}".encode())] if "password" in found else []
+    async with ZooKeeperClient(target.address, tls=target.tls, credentials=login, timeout=target.timeout) as client:
+        await client.write_nothing()
+
+
+async def _kv(target: ClientTarget) -> None:
+    from quorate.faults import HELPER
+    from quorate.kv.client import absent
+    from quorate.kv.client.aio import Client
+
+    async with Client(target.address, timeout=target.timeout, tls=target.tls, name=HELPER) as client:
+        await client.commit([absent(_unused_key())], [])
+
+
+async def _consul(target: ClientTarget) -> None:
+    from quorate.inspection.consul import ConsulInspector
+
+    token = target.credentials.get("token") or os.environ.get("CONSUL_HTTP_TOKEN", "")
+    await ConsulInspector(target.address, timeout=target.timeout, tls=target.tls, token=token).write_nothing()
+
+
+async def _kafka(target: ClientTarget) -> None:
+    from quorate.inspection.kafka import Login, trial
+    from quorate.inspection.kafka.connections import Connections
+
+    if target.role == "broker":
+        found = target.credentials
+        login = Login(found["mechanism"], found["user"], found["password"]) if "password" in found else None
+        # One request gets half of this time.
+        with closing(Connections(target.address, target.tls, login, 2 * target.timeout)) as connections:
+            await trial.run(connections)
+
+
+async def _sentinel(target: ClientTarget) -> None:
+    from quorate.inspection.sentinel import SentinelInspector
+
+    password = target.credentials.get("password", "")
+    sentinel = SentinelInspector(target.address, timeout=target.timeout, tls=target.tls, password=password)
+    denied = None
+    for master in await sentinel.masters():
+        try:
+            await _redis(target._replace(role="master", address=master.address))
+        except AccessDeniedError as error:
+            denied = error
+    if denied:
+        raise denied
+
+
+async def _redis(target: ClientTarget) -> None:
+    from quorate.inspection.sentinel import SentinelInspector
+
+    async def write(password: str) -> None:
+        client = SentinelInspector(target.address, timeout=target.timeout, tls=target.tls, password=password)
+        # XX sets only a key that exists. Redis checks its memory, its disk and its replicas before it looks for that.
+        await client.execute(target.address, ("SET", _unused_key(), "", "XX"))
+
+    if target.role == "master":
+        try:
+            await write(target.credentials.get("password", ""))
+        except AccessDeniedError:
+            await write(os.environ.get("REDISCLI_AUTH", ""))
+
+
+_TRIALS: Final = {
+    "zookeeper": _zookeeper,
+    "kv": _kv,
+    "consul": _consul,
+    "kafka": _kafka,
+    "sentinel": _sentinel,
+    "redis": _redis,
+}

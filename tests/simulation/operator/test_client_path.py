@@ -1,0 +1,55 @@
+"""``quorate status`` fails if a client would, although every member reports that it is healthy."""
+
+from pathlib import Path
+
+import pytest
+from tests.support.random_operator.clusters import CLUSTERS
+from tests.support.random_operator.model import Operator
+from tests.support.random_operator.virtual import VirtualSystem
+
+from lab.simulation.system.kernel import Kernel
+from quorate.runtime.disk.file_disk import FileDisk
+
+BROKER = """
+process.roles=broker,controller
+node.id=1
+controller.listener.names=CONTROLLER
+controller.quorum.voters=1@127.0.0.1:9093
+listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093
+"""
+
+
+@pytest.mark.patches
+@pytest.mark.parametrize("cluster", ["zookeeper-standalone", "zookeeper", "store", "consul"])
+def test_disks_that_hang(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    driver = CLUSTERS[cluster](tmp_path, VirtualSystem())
+    with Operator(driver), monkeypatch.context() as patch:
+        assert driver.wait(driver.green)
+        patch.setattr(FileDisk, "_next_batch", lambda *_: None)
+        assert not driver.green()
+        assert "a new client fails" in driver.messages(1)
+
+
+@pytest.mark.parametrize(
+    ("port", "replicas", "problem"),
+    [
+        (9092, 1, ""),
+        (9094, 1, "advertised.listeners of broker 1 leads to 127.0.0.1:9094"),
+        (9092, 3, "offsets.topic.replication.factor is 3, but the number of running brokers is 1"),
+    ],
+)
+def test_kafka_settings(port: int, replicas: int, problem: str, tmp_path: Path) -> None:
+    file = tmp_path / "server.properties"
+    file.write_text(
+        f"{BROKER}log.dirs={tmp_path}/logs\nadvertised.listeners=PLAINTEXT://127.0.0.1:{port}\n"
+        f"offsets.topic.replication.factor={replicas}\n"
+    )
+    with Kernel() as kernel:
+        assert kernel.run(["format", "kafka", str(file), "--new-cluster"]).returncode == 0
+        kernel.spawn(["kafka", str(file)], tmp_path / "log")
+        assert kernel.run(["status", "--members-only", "--wait", "30", "127.0.0.1:9092"]).returncode == 0
+        done = kernel.run(["status", "127.0.0.1:9092"])
+    assert done.returncode == bool(problem)
+    assert problem in done.stdout
+    assert not list(tmp_path.glob("logs/__consumer_offsets-*"))
+    assert not kernel.failures
