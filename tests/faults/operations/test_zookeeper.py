@@ -15,6 +15,8 @@ from tests.support import corruption
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import ServerProcess, wait_until
 
+from quorate.cli.main import main
+
 IN_CI = ("empty on two while one is down",)
 AS_APACHE = "empty on one while one is down"
 """The row in which the members form a quorum, so that a replaced host helps during another failure."""
@@ -89,10 +91,13 @@ def test_standalone_history_is_set_aside_under_an_apache_leader(tmp_path: Path) 
                 member.start()
             for member in started:
                 member.wait_serving()
+        (kept,) = first.folder.glob("set-aside-*")
+        assert main(["status", "--timeout", "60", first.address]) == 1
+        (kept / "UNREVIEWED").unlink()
+        assert main(["status", "--timeout", "60", "--wait", "120", ensemble.addresses]) == 0
     finally:
         for member in ensemble.members:
             member.stop()
-    (kept,) = first.folder.glob("set-aside-*")
     restored = Ensemble([OURS], tmp_path / "restored")
     quorate("restore", "zookeeper", restored.member(1).config, kept)
     with restored, connected(restored) as client:

@@ -15,6 +15,7 @@ from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence import set_aside
 from quorate.zookeeper.server import status
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.session_tracker import SessionTracker
@@ -88,8 +89,13 @@ class MemberStatus:
         """Return the evidence for ``quorate status``. A role is none, because it outlasts a partition by syncLimit."""
         member, errors = self.member, internal_errors.repeated()
         peer = member.peer
+        problems = [
+            f"server.{self._file.my_id} has set a history aside that may have acknowledged writes, in dataDir/{name}."
+            f" Look at it, and then delete that folder or its file {set_aside.MARKER}"
+            for name in member.store.unreviewed()
+        ]
         if peer is None:
-            return Health(internal_errors=errors)
+            return Health(cluster_problems=problems, internal_errors=errors)
         since = member.env.now() - max(_SILENCE_MAX, self._file.tick_time * MILLISECOND)
         if peer.leader is not None:
             synced = [one for one in peer.leader.learners.values() if one.phase == SyncPhase.SYNCED]
@@ -107,7 +113,9 @@ class MemberStatus:
             **(history_view(terms[0].id, terms[-1].id) if terms else {}),
             MEMBERS: ", ".join(f"server.{sid}" for sid in sorted(member.configuration.voters)),
         }
-        return Health(cluster_problems=tuple(filter(None, [member.problem])), view=view, internal_errors=errors)
+        return Health(
+            cluster_problems=tuple(filter(None, [member.problem, *problems])), view=view, internal_errors=errors
+        )
 
     @property
     def config(self) -> status.ConfigSummary:

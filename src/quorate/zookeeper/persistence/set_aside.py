@@ -3,6 +3,8 @@
 The copy has the newest snapshot and the logs after it, in ``dataDir/set-aside-<last zxid>/version-2``. Autopurge does
 not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable. It gets
 its name when it is complete, and never replaces an earlier copy.
+
+Unless an operator has asked for a restore, the copy has the file ``UNREVIEWED``, which ``quorate status`` reports.
 """
 
 from collections.abc import Iterator
@@ -14,6 +16,7 @@ from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, files
 
 PREFIX: Final = "set-aside-"
 _UNFINISHED: Final = f"{PREFIX}unfinished"
+MARKER: Final = "UNREVIEWED"
 _PIECE: Final = 1 << 20
 
 
@@ -26,7 +29,12 @@ def unused_folder(data_disk: Disk, zxid: int) -> str:
     return folder
 
 
-def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str) -> Iterator[Step]:
+def folders(data_disk: Disk) -> list[str]:
+    """Return the names of the complete copies."""
+    return [name for name in data_disk.list("") if name.startswith(PREFIX) and name != _UNFINISHED]
+
+
+def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str, requested: bool) -> Iterator[Step]:
     """Yield the steps that copy the history into ``folder``, reading one piece for each. Raises StorageError."""
     names = [name for name in data_disk.list(FOLDER) if zxid_of(name, SNAPSHOT_PREFIX) >= max(snapshot_zxid, 0)]
     logs = [path for _, path in files_from(log_files(log_disk), snapshot_zxid + 1)]
@@ -43,4 +51,7 @@ def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: st
                 yield data_disk, [Write(target, offset, [piece])]
             offset += len(piece)
         yield data_disk, [Sync(target)]
+    if not requested:
+        marker = f"{_UNFINISHED}/{MARKER}"
+        yield data_disk, [Write(marker, 0, [b""]), Sync(marker), Sync(_UNFINISHED)]
     yield data_disk, [Sync(inner), Rename(_UNFINISHED, folder), Sync("")]

@@ -165,6 +165,7 @@ class Store:
         self._superblock = superblock
         self._log_disk = log_disk
         self._data_disk = data_disk
+        self._set_aside_folders: list[str] = []
         self._env = env
         self._settings = settings
         self._txn_log = TxnLog(log_disk, 0)
@@ -192,6 +193,7 @@ class Store:
         StorageError; the member must then not start.
         """
         settings = self._settings
+        self._set_aside_folders = set_aside.folders(self._data_disk)
         pairing = volumes.Pairing(self._log_disk, self._data_disk, self._env) if settings.separate else None
         if pairing is not None and pairing.foreign:
             raise StorageError(
@@ -373,13 +375,18 @@ class Store:
         # Only a standalone server writes in epoch 0. It commits all that it logs, and no zxid shows who has a copy.
         standalone = last > 0 and not epoch_of(last) and (entries is not None or last > zxid)
         if standalone or (known and set(known) - {entry.zxid for entry in entries or ()}):
-            self._set_aside(finished)
+            self._set_aside(False, finished)
         else:
             finished(None)
 
-    def _set_aside(self, finished: Done) -> None:
+    def unreviewed(self) -> list[str]:
+        """Return the names of the folders with a history that was set aside, and that no operator has looked at."""
+        return [name for name in self._set_aside_folders if self._data_disk.exists(f"{name}/{set_aside.MARKER}")]
+
+    def _set_aside(self, requested: bool, finished: Done) -> None:
         self._cancel_snapshot()
         folder = set_aside.unused_folder(self._data_disk, self._txn_log.last_zxid)
+        self._set_aside_folders.append(folder)
         shown = self._settings.data_folder + folder
         _log.warning("the new history may lack acknowledged transactions, so the present one is kept in %s", shown)
 
@@ -387,7 +394,7 @@ class Store:
             remedy = f"The history is unchanged; make room for its copy in {shown}, and start the member again"
             finished(None if error is None else StorageError(f"{error}. {remedy}"))
 
-        steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder)
+        steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder, requested)
         self._after_flush(partial(self._copy, steps, copied), finished)
 
     def _copy(self, steps: Iterator[Step], finished: Done) -> None:
@@ -423,7 +430,7 @@ class Store:
         ``tree`` is the leader's state as of ``zxid``, or a backup that the call ``restores``. See snapshot_install.py.
         """
         self._begin_repair()
-        keep = self._set_aside if restores else partial(self._keep_unless_contained, zxid, entries)
+        keep = partial(self._set_aside, True) if restores else partial(self._keep_unless_contained, zxid, entries)
         self._run(keep, self._superblock_written)
         done = self._recording(lambda superblock: superblock.installed(zxid, entries, self._superblock_written), done)
         self._run(partial(self._install, tree, zxid, entries), done)
