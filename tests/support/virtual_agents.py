@@ -65,6 +65,8 @@ class VirtualWorld:
         self.world = World(1, complete(1, OPTIONS), keep_trace=False)
         self.network = self.world.network
         self.random = Random(1)
+        self.names: dict[str, list[str]] = {}
+        """The IP addresses by host name."""
 
     @property
     def now(self) -> float:
@@ -132,7 +134,7 @@ class Host:
     def send(self, method: str, target: str, body: object = None, token: str = "") -> "Call":
         """Start a request to this host's HTTP API."""
         path, _, query = target.partition("?")
-        data = b"" if body is None else json.dumps(body).encode()
+        data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
         headers = {"x-consul-token": token} if token else {}
         request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, ("127.0.0.1", 1))
         call = Call()
@@ -251,9 +253,14 @@ class Agent(Host):
     def _start(self) -> None:
         env = self.env
         journal = Journal(env, self.disk)
-        self.agent = LocalAgent(env, self.config, ([], []), journal, lambda *_: env, None, {}, env, self._end)
+        self.agent = LocalAgent(
+            env, self.config, ([], []), journal, lambda *_: env, None, {}, env, self._end, resolve=self._resolve
+        )
         self.route, self.link = self.agent.route, self.agent.link
         self.agent.start()
+
+    def _resolve(self, name: str, done: Callable[[list[str]], None]) -> None:
+        self.env.call_soon(partial(done, self.world.names.get(name, [])))
 
     def _end(self, status: int) -> None:
         self.exit_status = status

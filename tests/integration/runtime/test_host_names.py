@@ -1,7 +1,9 @@
 """Connections to a host name that has several addresses."""
 
 import asyncio
+import os
 import socket
+from random import Random
 
 import pytest
 
@@ -27,3 +29,20 @@ def test_addresses_that_do_not_respond_do_not_hide_one_that_does(monkeypatch: py
         return tried.result()
 
     assert sorted(asyncio.run(first_attempt()) for _ in ADDRESSES) == ADDRESSES
+
+
+@pytest.mark.parametrize(("shuffle", "expected"), [(True, {"192.0.2.11", "192.0.2.12"}), (False, {"192.0.2.11"})])
+def test_retries_reach_all_servers_of_a_name(
+    monkeypatch: pytest.MonkeyPatch, shuffle: bool, expected: set[str]
+) -> None:
+    addresses = ["192.0.2.11", "2001:db8::1", "192.0.2.12"]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (one, 0)) for one in addresses])
+    monkeypatch.setattr(os, "urandom", Random(1).randbytes)
+
+    async def accept(address: str) -> str:
+        return address
+
+    async def reached() -> set[str]:
+        return {await resolver.connect("ensemble.test", accept, shuffle=shuffle) for _ in range(64)}
+
+    assert asyncio.run(reached()) == expected

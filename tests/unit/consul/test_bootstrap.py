@@ -23,6 +23,8 @@ from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
 
 SERVER_PORT, AGENT_PORT = 8300, 8301
+ALL = -1
+"""Joins a name that has the addresses of all servers, the newest first."""
 
 
 class Server:
@@ -33,7 +35,7 @@ class Server:
         self.membership: ServerMembership | None = None
         self.on_change: Callable[[], None] = lambda: None
         self._world = world
-        self._joins = [(f"10.0.0.{other}", AGENT_PORT) for other in joins]
+        self._joins = [("consul" if other == ALL else f"10.0.0.{other}", AGENT_PORT) for other in joins]
         stream = RandomStream(world.seed, self.name)
         self.machine = Machine(self.name, f"10.0.0.{number}", world.scheduler, world.network, stream, world)
         self.disk = VirtualDisk(world.scheduler, stream, VirtualFiles(stream), 5 * MILLISECOND)
@@ -55,11 +57,14 @@ class Server:
         def describe(state: State) -> Status:
             return Status(Contact(state.id, self.name, "", address, ""), self.datacenter, self.expect, state)
 
+        def resolve(name: str, done: Callable[[list[str]], None]) -> None:
+            env.call_soon(partial(done, [server.machine.address for server in reversed(self._world.servers)]))
+
         env.listen("", SERVER_PORT, multiplexer.accept)
         env.listen("", AGENT_PORT, HttpServer(env, lambda request: Response(200, address.encode())).accept)
         stored = records.load(self.disk, "server")
         self.membership = ServerMembership(
-            env, multiplexer, self.disk, "", stored, describe, self._changed, pytest.fail
+            env, multiplexer, self.disk, "", stored, describe, self._changed, pytest.fail, resolve
         )
         self.membership.start(self._joins)
 
@@ -281,3 +286,13 @@ def test_a_connection_reaches_only_the_listener_that_it_names(name: str, expecte
         """Deliver everything."""
     assert received == expected
     assert closed
+
+
+@pytest.mark.parametrize("expect", [1, 3])
+def test_new_servers_join_the_cluster_at_any_address_of_a_name(expect: int) -> None:
+    world = World()
+    world.add(1)
+    founders = world.assert_one_cluster()
+    for _ in range(3):
+        world.add(expect, ALL)
+    assert world.assert_one_cluster() == founders

@@ -269,21 +269,69 @@ def test_an_agent_remembers_its_servers_and_refuses_another_cluster() -> None:
     cluster.world.until(lambda: agent.link.pool.healthy)
 
 
-@pytest.mark.parametrize("join", ["consul join", "retry_join"])
-def test_an_agent_enters_a_cluster_that_has_replaced_its_own_only_by_a_join(join: str) -> None:
+@pytest.mark.parametrize("restored", [False, True])
+def test_an_agent_returns_to_servers_that_have_lost_their_data(restored: bool) -> None:
     cluster, agent = settled()
+    snapshot = cluster.leader.request("GET", "/v1/snapshot").response
+    assert snapshot is not None
+    agent.put(REGISTER, {"Name": "later"})
     cluster.kill()
     for server in cluster.servers:
         server.disk = server.new_disk()
     cluster.start()
+    if restored:
+        cluster.leader.put("/v1/snapshot", snapshot.body)
+    cluster.world.advance(15)
+    assert serf(cluster.servers[0]) == PASSING
+    assert {"web", "later"} <= set(agent.get("/v1/catalog/services"))
+
+
+@pytest.mark.parametrize("join", ["consul join", "retry_join"])
+def test_an_agent_enters_a_cluster_at_other_addresses_only_by_a_join(join: str) -> None:
+    cluster = Cluster()
+    cluster.world.names["consul"] = ["10.1.0.1"]
+    agent = cluster.agent("a", retry_join=(("consul", PORT),))
+    cluster.kill()
+    successor = Cluster(cluster.world, 2)
+    cluster.world.names["consul"] = ["10.1.0.1", "10.2.0.1"]
     cluster.world.advance(10)
-    assert (agent.link.pool.current, serf(cluster.servers[0])) == (None, "")
+    assert (agent.link.pool.current, serf(successor.servers[0])) == (None, "")
     if join == "consul join":
-        agent.put("/v1/agent/join/10.1.0.2")
+        agent.put("/v1/agent/join/consul")
     else:
         agent.kill()
         agent.start()
-    cluster.world.until(lambda: web(cluster.servers[0]), 2)
+    cluster.world.until(lambda: serf(successor.servers[0]), 3)
+
+
+def test_an_agent_looks_up_its_join_name_until_one_address_serves() -> None:
+    cluster = Cluster()
+    agent = cluster.agent("a", joins=False, retry_join=(("consul", PORT),))
+    assert agent.request("PUT", "/v1/agent/join/consul").status == 500
+    cluster.servers[0].hang(60)
+    cluster.world.names["consul"] = ["10.1.0.1", "10.1.0.2"]
+    cluster.world.until(lambda: agent.link.pool.healthy, 10)
+
+
+def test_earlier_failures_of_its_servers_do_not_make_an_agent_change_its_cluster() -> None:
+    cluster, agent = settled()
+    neighbor = Cluster(cluster.world, 2)
+    cluster.kill()
+    cluster.world.advance(3)
+    cluster.start()
+    cluster.world.until(lambda: agent.link.pool.healthy)
+    current = cluster.server_of(agent)
+    cluster.world.advance(3)
+    for server in cluster.others(current):
+        agent.link.pool._servers[f"{server.address}:{PORT}"].error = "refused"
+    agent.link.pool.known.append(f"10.2.0.1:{PORT}")
+    agent.link.pool._update_servers()
+    for server in cluster.others(current):
+        server.hang(3)
+    current.kill()
+    cluster.world.advance(10)
+    assert agent.link.pool.healthy
+    assert not serf(neighbor.servers[0])
 
 
 def test_retry_join_does_not_take_an_agent_from_a_cluster_that_responds() -> None:

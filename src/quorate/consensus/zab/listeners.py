@@ -5,8 +5,9 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Environment, Handler, Listener, Timer
+from quorate.common.names import Resolve, no_dns
 from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all
+from quorate.consensus.zab.names import Resolved, resolve_all
 from quorate.consensus.zab.timings import BIND_RETRY_INTERVAL
 from quorate.errors import UnavailableError, UsageError
 

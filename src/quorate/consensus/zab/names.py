@@ -5,17 +5,11 @@ from functools import partial
 from ipaddress import ip_address
 
 from quorate.common.address import is_address
+from quorate.common.names import Resolve
 from quorate.consensus.zab.configuration import Address
 
-Resolve = Callable[[str, Callable[[list[str]], None]], None]
-"""Looks up a name, and calls back with its IP addresses. There are none if the lookup has failed."""
 Resolved = dict[str, list[str]]
 """The IP addresses of each host."""
-
-
-def no_dns(name: str, done: Callable[[list[str]], None]) -> None:
-    """The ``Resolve`` of a network in which every host is its own address."""
-    done([name])
 
 
 def resolve_all(resolve: Resolve, addresses: Iterable[Address], done: Callable[[Resolved], None]) -> None:

@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
+from quorate.common.names import Resolve, no_dns
 from quorate.consul.agent.agent_link import AgentLink
 from quorate.consul.agent.aliases import AliasChecks
 from quorate.consul.agent.cached_reads import CachedReads, is_cached_read
@@ -40,6 +41,7 @@ class LocalAgent:
         endpoints: Further local endpoints, which need the process.
         servers_env: Opens the connections to the servers, with TLS if it is configured.
         end: Ends the process with an exit status.
+        resolve: Looks up the names in join addresses.
 
     Raises:
         ConfigError: A check's definition names an unknown service.
@@ -56,6 +58,8 @@ class LocalAgent:
         endpoints: Mapping[str, Endpoint],
         servers_env: Environment,
         end: Callable[[int], None],
+        *,
+        resolve: Resolve = no_dns,
     ) -> None:
         self._tokens = AgentTokens(config, journal, self._tokens_changed)
         self.config = config = self._tokens.config
@@ -63,7 +67,9 @@ class LocalAgent:
         self._health = LocalHealth(env, self.state, secured, script, config.check_output_max_size)
         saved = journal.take("link/")
         self._known_servers, secret = saved.get("servers"), saved.get("secret") or env.secret(16).hex()
-        self.link = AgentLink(servers_env, config, self.state, secret, partial(journal.put, "link/servers"), end)
+        self.link = AgentLink(
+            servers_env, config, self.state, secret, partial(journal.put, "link/servers"), end, resolve
+        )
         self.state.sync = self.link.flush
         self._aliases = AliasChecks(env, self.state, self.link.forward)
         self.state.restore(*definitions)

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from quorate.common.address import is_address, is_host_port, join_host_port
 from quorate.common.environment import Environment
+from quorate.common.names import Resolve
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.failover import Failover
@@ -49,6 +50,7 @@ class AgentLink:
         secret: Proves to the servers that this agent is the one that joined. It must outlast a restart.
         save: Receives a JSON object to keep for ``start`` after a restart, whenever that changes.
         end: Ends the process with an exit status: 0 after ``/v1/agent/leave``, and 1 if joining has failed for good.
+        resolve: Looks up the names in join addresses.
 
     Attributes:
         access: The resolver for the agent's router.
@@ -65,6 +67,7 @@ class AgentLink:
         secret: str,
         save: Callable[[dict[str, Any]], None],
         end: Callable[[int], None],
+        resolve: Resolve,
     ) -> None:
         config = self._config = config._replace(node_id=state.node().id)
         self.member = AgentMember(
@@ -74,7 +77,7 @@ class AgentLink:
         self._save = save
         self._secret = secret
         self._end = end
-        self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
+        self.pool = ServerPool(with_key(env, config.encrypt), resolve, self._heartbeat, save)
         self._hold = int(config.rpc_hold_timeout * 1000) * MILLISECOND
         self._failover = Failover(env, self.pool, self._hold)
         self._upstream: Router = self._failover
@@ -128,7 +131,7 @@ class AgentLink:
         """Call ``callback`` once the local changes so far are in the catalog, or if no server can take them."""
         if self.pool.starting:
             # The client may already have seen that this server has a leader.
-            self.pool.join(LOCAL, lambda error: self.syncer.flush(callback))
+            self.pool.try_now(LOCAL, lambda error: self.syncer.flush(callback))
         else:
             self.syncer.flush(callback)
 

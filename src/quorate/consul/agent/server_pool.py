@@ -10,14 +10,17 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.environment import Environment, Timer
+from quorate.common.names import Resolve
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul import timings
 from quorate.consul.agent.journal import Done
 from quorate.consul.errors import NO_LEADER
+from quorate.consul.rpc.join_addresses import NO_ADDRESS, expand, join_all
 from quorate.consul.rpc.transport import Callback, Cancel, Failure, HttpTransport, Transport
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
@@ -39,6 +42,7 @@ _NOT_ACCEPTED: Final[dict[str, Any]] = {
 _OTHER_CLUSTER: Final = (
     "it belongs to another cluster than the one that this agent has joined; if that one is gone, run `consul join`"
 )
+_STOPPING: Final = "the agent is stopping"
 LOCAL: Final = ""
 """The address of the server in the agent's own process."""
 
@@ -66,6 +70,7 @@ class Server:
         """The cluster ID in its last response."""
         self.error: str | None = None
         """The error of its last heartbeat, or None."""
+        self.failed_at = -1
         self.probe: Cancel | None = None
         """Cancels the heartbeat in flight."""
         self.probed_at = 0
@@ -86,12 +91,17 @@ class ServerPool:
 
     Args:
         env: The clock, and the connections to the servers.
+        resolve: Looks up the names in join addresses.
         heartbeat: Returns a heartbeat request, given the ID of the agent's cluster, which is empty at first.
         save: Receives what ``start`` needs after a restart, whenever that changes.
     """
 
     def __init__(
-        self, env: Environment, heartbeat: Callable[[str], Request], save: Callable[[dict[str, Any]], None]
+        self,
+        env: Environment,
+        resolve: Resolve,
+        heartbeat: Callable[[str], Request],
+        save: Callable[[dict[str, Any]], None],
     ) -> None:
         self.current: Server | None = None
         self.healthy = False
@@ -111,11 +121,16 @@ class ServerPool:
         self.backlog = Backlog(env, _STALL_TIMEOUT)
         """The memory budget for the servers' large responses. A client agent's HTTP ports must use it too."""
         self._env = env
+        self._resolve = resolve
         self._heartbeat = heartbeat
         self._save = save
         self._cluster = ""
         self._saved: dict[str, Any] = {}
-        self._seeds: list[str] = []
+        self._seeds: dict[str, list[str]] = {}
+        """The last known IP addresses, with the port, of each join address."""
+        self._resolving: set[str] = set()
+        self._unresolved: set[str] = set()
+        """The join addresses for which a failed lookup has been logged."""
         self._servers: dict[str, Server] = {}
         self._timer: Timer | None = None
         self._round_started = 0
@@ -129,7 +144,8 @@ class ServerPool:
     @property
     def expected(self) -> bool:
         """Whether a server may be found soon, so that a request should wait for it."""
-        return not self._stopped and (bool(self.known) or any(one.probe for one in self._servers.values()))
+        probing = any(one.probe for one in self._servers.values())
+        return not self._stopped and bool(self.known or self._resolving or probing)
 
     @property
     def starting(self) -> bool:
@@ -140,7 +156,7 @@ class ServerPool:
         """Start with the configured "host:port" addresses, and with what ``save`` received last."""
         self._saved = dict(saved)
         self._cluster, self.known, self.acls = saved.get("cluster", ""), saved.get("servers", []), saved.get("acls")
-        self._seeds = list(dict.fromkeys(seeds))
+        self._seeds = {seed: [] for seed in seeds}
         self._update_servers()
         self._start_round()
 
@@ -150,8 +166,25 @@ class ServerPool:
         self._hedge_delay = _START_DELAY
         self._start_round()
 
-    def join(self, address: str, joined: Done) -> None:
-        """Try another address now. It is refused if it belongs to another cluster than the current server."""
+    def join(self, seed: str, joined: Done) -> None:
+        """Try all IP addresses of a "host:port" now. One in another cluster than the current server is refused."""
+
+        def resolved(addresses: list[str]) -> None:
+            def ended(error: str | None) -> None:
+                if not error:
+                    self._seeds[seed] = addresses
+                    self._update_servers()
+                joined(error)
+
+            join_all(addresses, self.try_now, ended)
+
+        expand(self._resolve, seed, resolved)
+
+    def try_now(self, address: str, joined: Done) -> None:
+        """Send a heartbeat to one server now. ``joined`` receives its error, or None."""
+        if self._stopped:
+            joined(_STOPPING)
+            return
         self._add(address)
         self._servers[address].joins.append(joined)
         self._probe(self._servers[address])
@@ -183,7 +216,7 @@ class ServerPool:
         self.stop_heartbeats()
         for server in list(self._servers.values()):
             while server.joins:
-                server.joins.pop()("the agent is stopping")
+                server.joins.pop()(_STOPPING)
         self._choose(None, healthy=False)
         self._notify()
 
@@ -217,6 +250,23 @@ class ServerPool:
         self._env.random.shuffle(servers)
         for server in servers:
             self._probe(server)
+        for seed in [seed for seed in self._seeds if seed not in self._resolving]:
+            self._resolving.add(seed)
+            expand(self._resolve, seed, partial(self._resolved, seed))
+
+    def _resolved(self, seed: str, addresses: list[str]) -> None:
+        self._resolving.remove(seed)
+        if not addresses:
+            if seed not in self._unresolved:
+                self._unresolved.add(seed)
+                log.warning("cannot join server %s: %s", seed, NO_ADDRESS)
+            self._notify()
+            return
+        new = [address for address in addresses if address not in self._servers]
+        self._seeds[seed] = addresses
+        self._update_servers()
+        for address in new:
+            self._probe(self._servers[address])
 
     def _maintain(self) -> None:
         for server in list(self._servers.values()):
@@ -260,8 +310,6 @@ class ServerPool:
         else:
             self._responded(server, found)
         joins, server.joins = server.joins, []
-        if joins and not error and server.address not in (LOCAL, *self._seeds):
-            self._seeds.append(server.address)
         self._update_servers()
         if self._round is Round.FIRST_SERVER and server.probed_at >= self._round_started:
             self._widen()
@@ -270,23 +318,26 @@ class ServerPool:
             joined(error)
 
     def _may_adopt(self, server: Server) -> bool:
-        """Return whether a join names the server's cluster, and the agent has no server in its own.
+        """Return whether the server's cluster has replaced the agent's own, in which no server responds any more.
 
-        Silence alone is no reason, because an outage looks the same as the loss of all servers. As in Consul,
-        ``retry_join`` counts only at the start. One of its addresses may have passed to a neighbor, so most must agree.
+        As in Consul, an agent reconnects to the addresses of its servers, and ``retry_join`` counts only at the start.
+        One of the join addresses may have passed to a neighbor, so most of them must agree.
         """
         if not server.cluster:
             return False
         if server.address == LOCAL or (server.joins and self.current in (None, server)):
             return True
         remembered = [self._servers[address] for address in self.known if address != server.address]
-        agreeing = sum(self._servers[address].cluster == server.cluster for address in self._seeds)
-        return self._joining and all(one.error for one in remembered) and 2 * agreeing > len(self._seeds)
+        if not all(one.error and one.failed_at >= self._round_started for one in remembered):
+            return False
+        clusters = [[self._servers[address].cluster for address in addresses] for addresses in self._seeds.values()]
+        agreeing = sum(server.cluster in found for found in clusters)
+        return server.address in self.known or (self._joining and 2 * agreeing > len(self._seeds))
 
     def _failed(self, server: Server, error: str) -> None:
         if error != server.error:
             log.warning("cannot join server %s: %s", server.address or "in this process", error)
-        server.error = error
+        server.error, server.failed_at = error, self._env.now()
         server.close_idle(everything=True)
         if server is self.current:
             self._choose(server if server.address == LOCAL else None, healthy=False)
@@ -330,7 +381,7 @@ class ServerPool:
         self.current, self.healthy = server, healthy
 
     def _update_servers(self) -> None:
-        addresses = dict.fromkeys((*self._seeds, *self.known))
+        addresses = dict.fromkeys(chain(*self._seeds.values(), self.known))
         for address, server in list(self._servers.items()):
             if address not in addresses and server is not self.current and not server.joins:
                 self._close(self._servers.pop(address))

@@ -12,6 +12,8 @@ from typing import Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
 from quorate.common.environment import Environment
+from quorate.common.names import Resolve
+from quorate.consul.rpc.join_addresses import expand, join_all
 from quorate.consul.server import state as records
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Status
@@ -52,13 +54,19 @@ class Discovery:
 
     Args:
         agents: The environment for connections to agent ports.
+        resolve: Looks up the names in join addresses.
         multiplexer: The server port.
         own: Returns this server's status.
         changed: Called after each poll, and at least every ``STATUS_INTERVAL``.
     """
 
     def __init__(
-        self, agents: Environment, multiplexer: Multiplexer, own: Callable[[], Status], changed: Callable[[], None]
+        self,
+        agents: Environment,
+        resolve: Resolve,
+        multiplexer: Multiplexer,
+        own: Callable[[], Status],
+        changed: Callable[[], None],
     ) -> None:
         self.peers: dict[str, Peer] = {}
         """By server address."""
@@ -68,11 +76,14 @@ class Discovery:
         """True once a join address has responded."""
         self._env = agents
         self._servers = multiplexer.environment(lambda host, port: Route(join_host_port(host, port), Channel.DISCOVERY))
+        self._resolve = resolve
         self._own = own
         self._changed = changed
         self._joins: dict[tuple[str, int], int] = {}
         """The time of the next request to each join address."""
-        self._joining: dict[tuple[str, int], Exchange] = {}
+        self._joining: set[tuple[str, int]] = set()
+        self._exchanges: list[Exchange] = []
+        """The requests to agent ports that are in flight."""
         self._untried: set[tuple[str, int]] = set()
         self._warned: dict[str, int] = {}
         self._stopped = False
@@ -89,7 +100,7 @@ class Discovery:
         self._stopped = True
         self._timer.cancel()
         self._listener.close()
-        for exchange in [*self._joining.values(), *[peer.exchange for peer in self.peers.values()]]:
+        for exchange in [*self._exchanges, *[peer.exchange for peer in self.peers.values()]]:
             if exchange is not None:
                 exchange.cancel()
 
@@ -116,19 +127,30 @@ class Discovery:
             self._warned[message] = now
             log.warning("%s", message)
 
-    def join(self, address: tuple[str, int], done: Done) -> Exchange:
-        """Ask an agent port for its server. ``done`` receives an error text, or None on success."""
+    def join(self, address: tuple[str, int], done: Done) -> None:
+        """Ask the agent port at each IP address of a host for its server. ``done`` receives an error text, or None."""
+        name = join_host_port(*address)
 
+        def resolved(addresses: list[str]) -> None:
+            if not self._stopped:
+                join_all(addresses, self._join_one, lambda error: done(error and f"{name}: {error}"))
+
+        expand(self._resolve, name, resolved)
+
+    def _join_one(self, address: str, done: Done) -> None:
         def responded(status: int, body: bytes) -> None:
+            self._exchanges.remove(exchange)
             text = body.decode(errors="replace").strip()
             if status != 200 or not is_host_port(text):
-                done(f"{address[0]}:{address[1]}: {f'status {status}: ' if status else ''}{text[:200]}")
+                done(f"{f'status {status}: ' if status else ''}{text[:200]}")
                 return
             self.joined = True
             self.add(text)
             done(None)
 
-        return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", STATUS_TIMEOUT, responded)
+        target = split_host_port(address)
+        exchange = Exchange(self._env, target, "GET", ADDRESS_PATH, (), b"", STATUS_TIMEOUT, responded)
+        self._exchanges.append(exchange)
 
     def request(self, address: str, path: str, body: bytes, timeout: int, callback: ResponseCallback) -> None:
         """Send a request to a handler in the ``routes`` of the server at ``address``."""
@@ -145,7 +167,8 @@ class Discovery:
         for join, due in self._joins.items():
             if join not in self._joining and (now >= due or not own.healthy):
                 self._joins[join] = now + JOIN_INTERVAL
-                self._joining[join] = self.join(join, partial(self._joined, join))
+                self._joining.add(join)
+                self.join(join, partial(self._joined, join))
         voters = [contact.address for contact in own.state.contacts]
         for address, peer in list(self.peers.items()):
             if address not in voters and now - peer.heard_at > FORGET_AFTER and not peer.busy:
@@ -159,7 +182,7 @@ class Discovery:
         self._changed()
 
     def _joined(self, address: tuple[str, int], error: str | None) -> None:
-        del self._joining[address]
+        self._joining.remove(address)
         self._untried.discard(address)
         if error and not self._own().healthy:
             self.warn(f"cannot join {error}")

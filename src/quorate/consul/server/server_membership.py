@@ -17,6 +17,7 @@ from typing import Final
 
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
+from quorate.common.names import Resolve
 from quorate.consensus.paxos.members import MEMBERS_MAX
 from quorate.consul.server import state as records
 from quorate.consul.server.discovery import Discovery
@@ -43,6 +44,7 @@ class ServerMembership:
         describe: Returns this server's status for a state.
         changed: Called when a new ``state`` is durable, and after each poll.
         failed: Called with the reason if the server must stop.
+        resolve: Looks up the names in join addresses.
     """
 
     def __init__(
@@ -55,12 +57,13 @@ class ServerMembership:
         describe: Callable[[State], Status],
         changed: Callable[[], None],
         failed: Callable[[str], None],
+        resolve: Resolve,
     ) -> None:
         self.state = stored or State(env.secret(8).hex())
         """The durable state."""
         self.stays_out = False
         """True from this server's removal until ``rejoin``. A restart ends that too."""
-        self.discovery = Discovery(env, multiplexer, self.status, self._step)
+        self.discovery = Discovery(env, resolve, multiplexer, self.status, self._step)
         self._env = env
         self._disk = disk
         self._set_aside = records.set_aside_command(folder)

@@ -103,7 +103,7 @@ class AgentProcess:
             endpoints["/v1/agent/reload"] = Endpoint("PUT", self._handle_reload)
             script = partial(Script, env.loop) if config.enable_local_script_checks else None
             self.agent = LocalAgent(
-                env,
+                env.with_ordered_addresses(),
                 config,
                 definitions,
                 self._data.journal,
@@ -112,6 +112,7 @@ class AgentProcess:
                 endpoints,
                 self._tls.internal,
                 env.end,
+                resolve=env.resolve,
             )
             self._backlog = Backlog(env) if config.server else self.agent.link.pool.backlog
             self._serve_http(config, ports)

@@ -157,13 +157,21 @@ class ServerPart:
         open_disk = self._open_disk or partial(FileDisk, loop=env.loop)
         self._recovery = Recovery(env, config, open_disk, self._disk, self._folder, stored, self._fail)
         self._membership = ServerMembership(
-            agents, self._multiplexer, self._disk, self._folder, stored, self._describe, self._update, self._fail
+            agents,
+            self._multiplexer,
+            self._disk,
+            self._folder,
+            stored,
+            self._describe,
+            self._update,
+            self._fail,
+            env.resolve,
         )
         self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
         others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
         self._leaderless = Router({**self._operator.endpoints(), "/": others}, self.access, config.datacenter)
         self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
-        http = create_http_server(env, self.route, self, [config.node_name, *_join_hosts(config)], self._backlog)
+        http = create_http_server(env, self.route, self, [config.node_name], self._backlog)
         self._listeners.append(agents.listen(config.bind_addr, config.serf_lan_port, http.accept))
         accept = self._multiplexer.accept
         self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
@@ -509,10 +517,6 @@ def _has_data(folder: str) -> bool:
 
 def _no_leader(request: Request, rest: str) -> Response:
     raise HttpError(500, NO_LEADER)
-
-
-def _join_hosts(config: AgentConfig) -> list[str]:
-    return [host for host, _ in (*config.start_join, *config.retry_join)]
 
 
 def unprotected_ports(config: AgentConfig) -> Iterator[OpenPort]:

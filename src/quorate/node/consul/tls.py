@@ -23,7 +23,7 @@ class AgentTls:
     """
 
     def __init__(self, env: AsyncioEnvironment, config: AgentConfig) -> None:
-        self._env = env
+        self._env = env.with_ordered_addresses()
         self._config = config
         self._contexts: list[tuple[ReloadableContext, Callable[[AgentConfig], ssl.SSLContext]]] = []
         self._checks: dict[tuple[bool, str, str], ssl.SSLContext] = {}

@@ -92,6 +92,7 @@ class AsyncioEnvironment:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.random = Random(os.urandom(32))
+        self._shuffles_addresses = True
         self._tasks: set[asyncio.Task[None]] = set()
         self.ended: Callable[[int], None] | None = None
         """The function that ``end`` calls. ``runtime.loop`` sets it."""
@@ -120,6 +121,12 @@ class AsyncioEnvironment:
         self._check_client: ClientCheck | None = None
         self.socket_options = SocketOptions()
         """The options of the sockets that are opened from now on. ``secured`` copies them."""
+
+    def with_ordered_addresses(self) -> "AsyncioEnvironment":
+        """Return a copy that tries a name's addresses in the system's order, as Consul's health checks do."""
+        other = self.secured(self._accepting, self._connecting)
+        other._shuffles_addresses = False
+        return other
 
     def secured(
         self,
@@ -221,7 +228,9 @@ class AsyncioEnvironment:
         try:
             async with asyncio.timeout(timeout / SECOND):
                 transport, _ = await resolver.connect(
-                    host, lambda ip: self.loop.create_connection(lambda: stream, ip, port)
+                    host,
+                    lambda ip: self.loop.create_connection(lambda: stream, ip, port),
+                    shuffle=self._shuffles_addresses,
                 )
                 if (size := self.socket_options.outgoing_receive_buffer) and not transport.is_closing():
                     syscalls.set_buffer(transport.get_extra_info("socket"), socket.SO_RCVBUF, size)

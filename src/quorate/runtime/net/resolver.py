@@ -110,10 +110,13 @@ async def resolve(host: str) -> Resolved:
     return await asyncio.wrap_future(_names.look_up(host).result)
 
 
-async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]]) -> Connected:
+async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]], *, shuffle: bool = True) -> Connected:
     """Call ``attempt`` with each IP address of ``host`` until one call succeeds, and return its result.
 
     An address whose attempt is cancelled comes last from then on, so a host that is down cannot use up every timeout.
+
+    With ``shuffle``, the addresses of the preferred IP version are tried in random order. So a caller that retries
+    reaches all servers of a name, as Kafka's and ZooKeeper's clients do, even if one accepts and then does not serve.
 
     Raises:
         OSError: The name has no address, or every attempt failed (the error of the last one).
@@ -131,7 +134,11 @@ async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]]) -> 
             timed_out[address] = time.monotonic()
             raise
 
-    *others, last = sorted(await _addresses(host), key=lambda address: timed_out.get(address, 0.0))
+    addresses = await _addresses(host)
+    if shuffle and len(addresses) > 1:
+        prefers_ipv6 = ":" in addresses[0]
+        addresses = sorted(addresses, key=lambda address: ((":" in address) != prefers_ipv6, os.urandom(4)))
+    *others, last = sorted(addresses, key=lambda address: timed_out.get(address, 0.0))
     for address in others:
         try:
             return await watched(address)

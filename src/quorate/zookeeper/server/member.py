@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, cast
 
 from quorate.common.disk import Done
 from quorate.common.environment import Environment
+from quorate.common.names import Resolve, no_dns
 from quorate.common.time_units import MILLISECOND
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
@@ -42,7 +43,7 @@ from quorate.consensus.zab.messages import (
     Trunc,
     ZabEntry,
 )
-from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all, same_sockets
+from quorate.consensus.zab.names import Resolved, resolve_all, same_sockets
 from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.quorum_links import QuorumLinks
 from quorate.consensus.zab.replica import (

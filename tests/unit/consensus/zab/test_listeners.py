@@ -7,10 +7,11 @@ import pytest
 from tests.unit.consensus.zab.ports import Ports
 from tests.unit.consensus.zab.test_election_links import Network
 
+from quorate.common.names import no_dns
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.election_links import ElectionLinks
 from quorate.consensus.zab.listeners import Listeners
-from quorate.consensus.zab.names import Resolved, no_dns, resolve_all, same_sockets
+from quorate.consensus.zab.names import Resolved, resolve_all, same_sockets
 from quorate.errors import UsageError
 
 ADDRESS = Address("one", 3888)
