@@ -1,11 +1,13 @@
 """The health of real deployments in CKQUORUM, the metrics, ``quorate status`` and the console."""
 
 import json
+import resource
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import psutil
 import pytest
 import redis
 from tests.support.console import PAGES, Ui, get
@@ -118,3 +120,15 @@ def test_master_that_refuses_writes_is_not_healthy(tmp_path: Path) -> None:
         master.execute("CONFIG", "SET", "min-replicas-to-write", 2)
         until_shown(lambda: status(sentinel).stdout, "a new client fails", "NOREPLICAS")
         assert [status(sentinel, *options).returncode for options in ([], ["--members-only"])] == [1, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
+def test_full_disk_is_reported_without_a_failover_and_clears_by_itself(tmp_path: Path) -> None:
+    with Fleet(tmp_path, [OURS], 1, VALKEY, 1, 60_000) as fleet:
+        (sentinel,) = fleet.sentinels
+        assert sentinel.process is not None
+        for size, word in ((0, "'unwritable'"), (resource.RLIM_INFINITY, "'writable'")):
+            psutil.Process(sentinel.process.pid).rlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+            until_shown(lambda: str(sentinel.execute("SENTINEL", "HEALTH")), word)
+            assert ("cannot write its file" in status(sentinel).stdout) == (not size)

@@ -162,11 +162,8 @@ def test_default_mode_reports_tilt_and_a_failed_save(monkeypatch: pytest.MonkeyP
     for sid in scenario.world.sentinels:
         monkeypatch.setattr(scenario.monitor(sid).persistence, "_write", lambda done: done(StorageError("disk full")))
         scenario.world.send(sid, "SENTINEL", "FLUSHCONFIG")
-    until_all_say(scenario, "storage")
-    monkeypatch.undo()
-    for sid in scenario.world.sentinels:
-        scenario.world.send(sid, "SENTINEL", "FLUSHCONFIG")
     until_all_say(scenario, "")
+    assert all(one.unwritable for one in assessments(scenario))
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ async def summary(sources: Sources) -> Summary:
     detached = sum(len(one.detached) for one in assessed)
     texts = [f"{counted(count, 'server')} {word}" for count, word in ((down, "down"), (detached, "detached")) if count]
     texts += ["no failover"] * bool(blocked)
+    texts += ["file not writable"] * any(one.unwritable for one in assessed)
     if texts:
         state = ", ".join(texts), "bad" if (down and blocked) or any(one.down for one in found) else "warn"
     replicas = counted(sum(one.number("num-slaves") for one in found), "replica")

@@ -10,7 +10,8 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 
 from quorate.common.address import is_loopback
-from quorate.common.environment import Listener
+from quorate.common.environment import Listener, Timer
+from quorate.common.time_units import SECOND
 from quorate.errors import StorageError, UsageError
 from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
@@ -39,6 +40,7 @@ from quorate.sentinel.server.scripts import ScriptQueue
 log = logging.getLogger(__name__)
 
 _ROLE = "sentinel"
+_DISK_CHECK_INTERVAL = 5 * SECOND
 _IN_USE = os.strerror(errno.EADDRINUSE).lower()
 _SIMULATED_FAILURE = 99
 """The exit status of a sentinel that SENTINEL SIMULATE-FAILURE ends."""
@@ -58,6 +60,7 @@ class SentinelProcess:
         self._listeners: list[Listener] = []
         self._worker = Worker(env.loop, "state")
         self._state = StateFile(self._worker, file)
+        self._disk_check: Timer | None = None
         self._resolver = _Resolver(env.loop)
         self._channels = Channels()
         tls = config.tls
@@ -101,7 +104,21 @@ class SentinelProcess:
             tls.watch(env)
         exposure.warn(open_ports(config, self._clients.users.open))
         self._monitor.start()
+        self._schedule_disk_check()
         env.report_role(_ROLE)
+
+    def _schedule_disk_check(self) -> None:
+        """Notice a full disk before a failover needs it, and save the state once there is room again."""
+        persistence = self._monitor.persistence
+
+        def checked(error: StorageError | None) -> None:
+            if self._disk_check is not None:
+                self._schedule_disk_check()
+                if error is not None or persistence.failed:
+                    persistence.changed()
+
+        due = self._env.next_period(_DISK_CHECK_INTERVAL)
+        self._disk_check = self._env.call_at(due, lambda: self._state.check(checked))
 
     def _load_users(self, path: str) -> None:
         try:
@@ -155,6 +172,9 @@ class SentinelProcess:
         self._monitor.persistence.when_durable(lambda _: self._end(stopped))
 
     def _end(self, stopped: Callable[[], None]) -> None:
+        if self._disk_check is not None:
+            self._disk_check.cancel()
+            self._disk_check = None
         self._monitor.stop()
         self._scripts.stop()
         self._resolver.close()

@@ -2,6 +2,8 @@
 
 import contextlib
 import logging
+import os
+import tempfile
 import time
 from collections.abc import Callable
 from typing import Protocol
@@ -56,6 +58,19 @@ class StateFile:
         """Write the current configuration and wait. Failures are logged."""
         self._note(*self._replaced(self._text()))
 
+    def check(self, done: SaveCallback) -> None:
+        """Find out whether the disk has room for another version. The file itself is not touched."""
+        self._worker.submit(self._try_write, lambda result: done(result[0]))
+
+    def _try_write(self) -> _WriteResult:
+        path = os.path.realpath(self._file.path)
+        try:
+            with tempfile.TemporaryFile(dir=os.path.dirname(path)) as trial:
+                trial.write(bytes(os.path.getsize(path) if os.path.exists(path) else 1))
+        except OSError as error:
+            return StorageError(str(error)), 0.0
+        return None, 0.0
+
     def _text(self) -> bytes:
         if self._files.fingerprint(self._file.path) != self._seen:
             # If the edited file cannot be read, its previous version is used.
@@ -79,7 +94,7 @@ class StateFile:
             self.failures += 1
             if not self._failed:
                 _log.warning(
-                    "%s cannot be replaced: %s. This sentinel cannot vote or remember a failover until it can; "
+                    "%s cannot be replaced: %s. This sentinel cannot remember a failover, or vote in strict mode; "
                     "`sentinel state-config-file` may name a file elsewhere",
                     self._file.path,
                     error,

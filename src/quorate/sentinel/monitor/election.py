@@ -2,7 +2,8 @@
 
 A candidate increments the epoch, votes for itself and requests votes from the others. A voter votes for the first
 candidate whose epoch is newer than its last vote. The winner needs a majority of all sentinels ever known for this
-master, and at least ``quorum`` votes. Votes and epochs are saved before they are sent.
+master, and at least ``quorum`` votes. Votes and epochs are saved before they are sent. As in Redis, they are also sent
+if the save fails, because a full disk would otherwise prevent every failover.
 
 Redis Sentinel lets all candidates start at once, and retries a split vote only after twice the failover-timeout. It can
 also elect two leaders in two epochs, so that one failure causes two failovers. Quorate avoids this without changing the
@@ -184,11 +185,8 @@ class Election:
         self._vote(self._config.my_id, master.failover_epoch)
         epoch = master.failover_epoch
 
-        def durable(error: StorageError | None) -> None:
+        def durable(_error: StorageError | None) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_START:
-                return
-            if error is not None and not forced:
-                self._not_elected()
                 return
             master.requesting_votes = True
             late = self._forced_vote_expired if forced else self._not_elected
@@ -298,7 +296,7 @@ class Election:
     # ---- Voter
 
     def request(self, epoch: int, runid: str, reply: Callable[[str, int], None]) -> None:
-        """Handle a vote request. ``reply`` receives the latest vote and its epoch once they are durable."""
+        """Handle a vote request. ``reply`` receives the latest vote and its epoch once their save has ended."""
         master = self._master
         if not self._epochs.check(epoch, "vote request", runid):
             reply("*", 0)
@@ -318,7 +316,7 @@ class Election:
         leader, leader_epoch = master.leader, master.leader_epoch
         if not leader and leader_epoch == epoch and master.abstention != (epoch, runid):
             leader_epoch = 0  # SENTINEL FAILOVER counts an abstention as a vote, so only one candidate may see it.
-        self._persistence.when_durable(lambda error: reply("*", 0) if error else reply(leader or "*", leader_epoch))
+        self._persistence.when_durable(lambda _error: reply(leader or "*", leader_epoch))
 
     def _is_bound(self, runid: str) -> bool:
         """Return whether a vote for ``runid`` could start a second failover while one is in progress."""

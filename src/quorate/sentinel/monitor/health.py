@@ -37,7 +37,7 @@ def assess(master: Master, services: Services, strict: StrictHealth | None) -> M
     # In strict mode, the in-sync set shows which servers replicate.
     watched = master.replicas.values() if strict is None and not master.flags & S_DOWN else ()
     detached = tuple([str(one.address) for one in watched if _is_detached(one) and str(one.address) not in down])
-    return MasterHealth(master.name, strict is not None, blocker, in_sync, down, detached)
+    return MasterHealth(master.name, strict is not None, blocker, in_sync, down, detached, services.persistence.failed)
 
 
 def _is_detached(replica: RedisReplica) -> bool:
@@ -60,9 +60,13 @@ def quorum_blocker(master: Master) -> Blocker | None:
 
 
 def process_blocker(services: Services, subject: str) -> Blocker | None:
-    """Return what keeps this process, which the reason calls ``subject``, from taking part in any failover."""
+    """Return what keeps this process, which the reason calls ``subject``, from taking part in a strict failover."""
     if services.persistence.failed:
-        return Blocker(STORAGE, f"{subject} cannot save its state; repair that, and run SENTINEL FLUSHCONFIG there")
+        return Blocker(STORAGE, f"{subject} cannot save its state; repair its disk")
+    return _tilt_blocker(services, subject)
+
+
+def _tilt_blocker(services: Services, subject: str) -> Blocker | None:
     if services.tilt.active:
         return Blocker(TILT, f"{subject} was paused, and is in TILT mode")
     return None
@@ -77,7 +81,7 @@ def overdue_blocker(master: Master, now: int) -> Blocker | None:
 
 def _default_blocker(master: Master, services: Services) -> Blocker | None:
     now = services.env.now()
-    if blocker := process_blocker(services, "this sentinel"):
+    if blocker := _tilt_blocker(services, "this sentinel"):
         return blocker
     if not master.replicas:
         return Blocker(NO_REPLICA, "no replica is known")

@@ -1,7 +1,7 @@
 """The saving of state that must survive a restart: epochs, votes, known replicas and sentinels.
 
-A vote or a new epoch is sent only after it is on disk, so that a restart cannot lead to two votes in one epoch. One
-save runs at a time, and it covers all changes made before it started.
+A vote or a new epoch waits for its save, so that a restart cannot lead to two votes in one epoch while the disk works.
+One save runs at a time, and it covers all changes made before it started.
 """
 
 from collections import deque
@@ -114,11 +114,11 @@ class Persistence:
     def _done(self, covered: int, error: StorageError | None) -> None:
         self.stop()
         self._overdue = None
-        self._saving, self.failed = False, error is not None
-        if error is not None:
-            log.warning("the configuration could not be saved: %s", error)
-        else:
+        if error is None:
             self._saved = covered
+        elif not self.failed:
+            log.warning("the configuration could not be saved: %s", error)
+        self._saving, self.failed = False, error is not None
         ready = []
         while self._waiting and self._waiting[0][0] <= covered:
             ready.append(self._waiting.popleft()[1])

@@ -28,10 +28,13 @@ class MasterHealth(NamedTuple):
     """The servers that are down or disconnected."""
     detached: tuple[str, ...] = ()
     """The servers that respond, but do not replicate the master. One of them may be a second master."""
+    unwritable: bool = False
+    """True if the sentinel cannot write its file, so that a restart would forget its votes and failovers."""
 
     def problems(self) -> list[str]:
         """Describe everything that is wrong."""
         found = [f"no failover is possible: {self.blocker.reason}"] if self.blocker else []
+        found += ["this sentinel cannot write its file; free space on its disk, or see its log"] * self.unwritable
         found += [f"the server {server} is down" for server in self.down]
         return found + [f"the server {server} does not replicate the master" for server in self.detached]
 
@@ -46,6 +49,7 @@ class MasterHealth(NamedTuple):
             b"in-sync": _bulks(self.in_sync),
             b"down": _bulks(self.down),
             b"detached": _bulks(self.detached),
+            b"file": b"unwritable" if self.unwritable else b"writable",
         }
 
 
@@ -57,9 +61,12 @@ def parse_health(reply: Value) -> list[MasterHealth]:
         name, consistency, failover, cause, reason = [
             _text(fields.get(key)) for key in ("name", "consistency", "failover", "cause", "reason")
         ]
-        servers = [tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down", "detached")]
+        in_sync, down, detached = [
+            tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down", "detached")
+        ]
         blocker = None if failover == "possible" else Blocker(cause, reason)
-        found.append(MasterHealth(name, consistency == "strict", blocker, *servers))
+        unwritable = _text(fields.get("file")) == "unwritable"
+        found.append(MasterHealth(name, consistency == "strict", blocker, in_sync, down, detached, unwritable))
     return found
 
 

@@ -29,13 +29,19 @@ def test_failover_needs_the_quorum_and_the_majority(quorum: int, dead: int, miss
     assert [word for word in ("quorum", "majority") if word in reason] == missing
 
 
-@pytest.mark.parametrize("cause", ["storage", "tilt", "no-replica"])
+def test_unwritable_file_is_a_problem_but_blocks_no_failover() -> None:
+    bench = Bench(1).start()
+    bench.disk_error = StorageError("full")
+    bench.monitor.flush_config(lambda _error: None)
+    bench.go(100)
+    assert health(bench).blocker is None
+    assert "cannot write its file" in health(bench).problems()[0]
+
+
+@pytest.mark.parametrize("cause", ["tilt", "no-replica"])
 def test_blocker_has_its_cause(cause: str) -> None:
     bench = Bench(1).start()
-    if cause == "storage":
-        bench.disk_error = StorageError("full")
-        bench.monitor.flush_config(lambda _error: None)
-    elif cause == "tilt":
+    if cause == "tilt":
         bench.tilt()
     bench.report(bench.replicas[0], priority=0)
     blocker = health(bench).blocker
