@@ -1,7 +1,7 @@
 """Formats the members of ``quorate up`` (decision 51).
 
 All members of a service are in one data folder. If none of them has data, they are founders. Otherwise a member whose
-directory was deleted is a joiner.
+directory was deleted is a joiner, or for Redis a replica.
 """
 
 import os
@@ -9,16 +9,25 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from quorate.cluster.data_dir import DataFolder
-from quorate.cluster.services import SERVICES
+from quorate.cluster.services import SERVICES, redis, sentinel
 from quorate.errors import QuorateError
 
 
-def prepare(folder: DataFolder, service: str, number: int) -> None:
-    """Prepare a member's directory for its next start. If that fails, the member refuses it, and logs the reason."""
+def prepare(folder: DataFolder, service: str, number: int, started: Sequence[str] = ()) -> str:
+    """Prepare a member's directory for its next start. Return the reason why the start must wait, or ""."""
+    files, layout = _files(folder, service), folder.layout(service, number, started)
+    try:
+        must_follow = service == "redis" and redis.would_erase_replicas(layout)
+        if must_follow and sentinel.last_master(layout) == layout.ports["server"]:
+            return "it has lost its data, and is still the master. Wait for a failover, or restart `quorate up`"
+        if must_follow or not os.path.exists(files[number - 1]):
+            folder.write_member(service, number, started)
+    except OSError as error:
+        return f"its folder cannot be prepared: {error}"
     if service in _PREPARE:
-        files = _files(folder, service)
-        with suppress(QuorateError):
+        with suppress(QuorateError):  # The member then refuses its directory, and logs the reason.
             _PREPARE[service](files[number - 1], files)
+    return ""
 
 
 def _files(folder: DataFolder, service: str) -> list[str]:

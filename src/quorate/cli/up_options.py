@@ -21,7 +21,8 @@ _STANDARD_PORTS = {"kafka": 9092, "zookeeper": 2181, "consul": 8500, "eureka": 8
 _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
-_SECRET = re.compile(r"pass|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
+_SECRET = re.compile(r"pass|auth$|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
+_PLAIN = re.compile(r"-?[0-9.]+[a-z]{0,2}|true|false|yes|no")
 _PORT_MAX = 65536 - MAX_NODES
 _PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel")
 
@@ -65,7 +66,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SERVICE.KEY=VALUE",
         action="append",
         default=[],
-        help="a setting for all members of a service, such as kafka.num.partitions=6 (may be repeated)",
+        help="a setting for all members of a service, such as kafka.num.partitions=6; the data folder keeps it "
+        "(may be repeated)",
+    )
+    parser.add_argument(
+        "--unset",
+        metavar="SERVICE.KEY",
+        action="append",
+        default=[],
+        help="drop a setting that the data folder keeps, or with security.SERVICE a table of --security",
     )
     parser.add_argument(
         "--security",
@@ -199,30 +208,43 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
     hide_arguments(item for item in arguments.set if _SECRET.search(item.partition("=")[0]))
     found: dict[str, dict[str, str]] = {}
     for position, item in enumerate(arguments.set, 1):
-        match = _SETTING.fullmatch(item)
-        if match is None:
-            raise UsageError(
-                f"--set number {position} is invalid, expected SERVICE.KEY=VALUE on one line, "
-                "such as kafka.num.partitions=6"
-            )
-        name, key, value = match.groups()
-        option = f"--set {name}.{key}"
-        if name in ALIASES:
-            name, key = ALIASES[name], f"eureka.{key}" if name == "eureka" else key
-        if name not in SERVICES:
-            example = "kafka" if "kafka" in started else next(iter(started), "kafka")
-            form = _hint(name) or f", such as --set {example}.{name}.{key}=VALUE"
-            raise UsageError(f"{option}: expected SERVICE.KEY=VALUE{form}")
+        name, key, value = setting(item, position, "kafka" if "kafka" in started else next(iter(started), "kafka"))
+        option = f"--set {item.partition('=')[0]}"
         if name in upstream(arguments):
             raise UsageError(f"{option}: {name} is upstream, and its settings are never changed")
         if name not in started:
             raise UsageError(f"{option}: {name} is not started; add it to --services")
-        if name in ("sentinel", "redis"):
-            key = key.lower()
-        if re.fullmatch(SERVICES[name].managed, key):
-            raise UsageError(f"{option}: `quorate up` manages this setting; see its options in `quorate up --help`")
         found.setdefault(name, {})[key] = value
     return found
+
+
+def setting(item: str, position: int, example: str = "kafka") -> tuple[str, str, str]:
+    """Return the service, key and value of one ``--set``. Raises UsageError, which may name the service ``example``."""
+    match = _SETTING.fullmatch(item)
+    if match is None:
+        raise UsageError(
+            f"--set number {position} is invalid, expected SERVICE.KEY=VALUE on one line, "
+            "such as kafka.num.partitions=6"
+        )
+    option, (name, key) = f"--set {match[1]}.{match[2]}", canonical(match[1], match[2])
+    if name not in SERVICES:
+        form = _hint(name) or f", such as --set {example}.{name}.{key}=VALUE"
+        raise UsageError(f"{option}: expected SERVICE.KEY=VALUE{form}")
+    if re.fullmatch(SERVICES[name].managed, key):
+        raise UsageError(f"{option}: `quorate up` manages this setting; see its options in `quorate up --help`")
+    return name, key, match[3]
+
+
+def canonical(name: str, key: str) -> tuple[str, str]:
+    """Return the one spelling of a setting's service and key."""
+    if name in ALIASES:
+        return ALIASES[name], f"eureka.{key}" if name == "eureka" else key
+    return name, key.lower() if name in ("sentinel", "redis") else key
+
+
+def shown(name: str, value: str) -> str:
+    """Return a setting for a message. Only a number or a switch is shown, because other values may hold secrets."""
+    return f"{name}={value}" if _PLAIN.fullmatch(value) and not _SECRET.search(name) else name
 
 
 def hosts(arguments: argparse.Namespace) -> tuple[str, str, str]:

@@ -64,8 +64,9 @@ class Child:
         self.probe_at = 0.0
         self.after: list[Child] = []
         """The children that must have responded before this one is started."""
-        self.prepare: Callable[[], None] = lambda: None
-        """Called before each start."""
+        self.prepare: Callable[[], str] = lambda: ""
+        """Called before each start. It returns the reason why the start must wait, or an empty string."""
+        self.waits_because = ""
         self.ports = ports
         self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False

@@ -3,6 +3,7 @@
 Layout, version 4::
 
     quorate.json     the marker: the layout version, all members' ports, the services started last and ever
+    settings.json    the values of ``--set`` and ``--security`` (``cli.up_kept_options``)
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     up.log           the output of a supervisor that was started with ``--detach``
@@ -221,6 +222,13 @@ class DataFolder:
             self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
+
+    def write_member(self, service: str, number: int, started: Iterable[str]) -> None:
+        """Write one member's configuration again. Raises OSError."""
+        folder = self.member(service, number)
+        os.makedirs(folder, exist_ok=True)
+        for file, text in SERVICES[service].files(self.layout(service, number, started)).items():
+            _replace(os.path.join(folder, file), text)
 
     def _moved(self) -> dict[int, int]:
         """Return the ports that have changed since the last start, mapping old to new."""

@@ -13,30 +13,37 @@ The table ``sentinel`` applies to the Redis servers too.
 
 import re
 from collections.abc import Collection, Mapping
-from pathlib import Path
+from typing import Any
 
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
 from quorate.errors import ConfigError
 
-_RECORD = "secured"
-"""A file in the data directory, with a line such as ``kafka tls`` for each protection of a service's last start."""
 _SASL = ("kafka", "zookeeper")
 _USER = re.compile(r"[\w.-]+", re.ASCII)
 _PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
 """Java would expand ``${…}``, and its SASL mechanisms disagree about other characters."""
 
 
-def secured_options(options: ClusterOptions, file: str, started: Collection[str]) -> ClusterOptions:
-    """Return ``options`` with the content of ``file``, and with new certificates if necessary. Raises UsageError."""
+def read_tables(file: str, started: Collection[str]) -> dict[str, Any]:
+    """Return the checked tables of a file for ``--security``, by service. Raises UsageError."""
     from quorate.common import toml
 
-    root = toml.read(file)
-    found = {}
-    for name in root.names():
+    tables = toml.load(file)
+    for name in tables:
         if name not in started or name == "redis":
             expected = ", ".join(other for other in started if other != "redis")
             raise ConfigError(f"[{name}]: expected one of the started services {expected}", file)
+    _parse(tables, file)
+    return tables
+
+
+def _parse(tables: Mapping[str, Any], file: str) -> dict[str, Security]:
+    from quorate.common import toml
+
+    root = toml.Table(tables, "", file)
+    found = {}
+    for name in root.names():
         table = root.table(name)
         users = {ADMIN: table.text("password")} if name != "kv" and table.has("password") else {}
         if users and name in _SASL and table.has("users"):
@@ -50,6 +57,15 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
         mutual = table.boolean("mutual", False)
         found[name] = Security(users, table.boolean("tls", False) or mutual, mutual)
         table.reject_unknown_keys()
+    return found
+
+
+def secured_options(
+    options: ClusterOptions, tables: Mapping[str, Any], file: str, started: Collection[str]
+) -> ClusterOptions:
+    """Return ``options`` with the ``tables`` from ``file``, and new certificates if necessary. Raises UsageError."""
+    needed = {"sentinel" if name == "redis" else name for name in started}
+    found = {name: security for name, security in _parse(tables, file).items() if name in needed}
     if "sentinel" in found:
         found["redis"] = found["sentinel"]
     if "consul" in started and found.get("zookeeper", Security()).tls:
@@ -66,20 +82,6 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
     with importing("tls", "generating certificates"):
         from quorate.cluster.certificates import generate
     return options._replace(security=found, certificates=generate(options.host, options.host_ip))
-
-
-def record_protections(folder: str, options: ClusterOptions, started: Collection[str]) -> str:
-    """Record how the ``started`` services are protected. Return a warning line if one has lost a protection, or ""."""
-    record = Path(folder, _RECORD)
-    before = set(record.read_text(errors="replace").splitlines()) if record.exists() else set()
-    now = {line for line in before if line.partition(" ")[0] not in started}
-    for name, security in options.security.items():
-        required = {"password": bool(security.users), "tls": security.tls, "mutual": security.mutual}
-        now |= {f"{name} {protection}" for protection, present in required.items() if present}
-    if now != before:
-        record.write_text("".join(f"{line}\n" for line in sorted(now)))
-    lost = ", ".join(sorted(before - now))
-    return lost and f"warning: --security applies to one start; no longer required: {lost}\n"
 
 
 def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:

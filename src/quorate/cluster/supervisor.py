@@ -300,7 +300,12 @@ class Supervisor:
         self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_INTERVAL / SECOND, on_response)
 
     def _start(self, child: Child) -> None:
-        child.prepare()
+        reported, child.waits_because = child.waits_because, child.prepare()
+        if child.waits_because:
+            if child.waits_because != reported:
+                _print(f"{child.name} is not started yet: {child.waits_because}\n")
+            child.restart_at = time.monotonic() + _PROBE_INTERVAL / SECOND
+            return
         listener, path = self._sockets[child.name]
         # Discard the last reports of the previous process.
         _drain(listener)

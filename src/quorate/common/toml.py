@@ -13,14 +13,18 @@ _SECRETS = ("password", "secret", "tokens", "credentials", "conninfo")
 
 def read(file: str) -> "Table":
     """Read a TOML file and return its top-level table. Raises ConfigError, which names the file."""
+    return Table(load(file), "", file)
+
+
+def load(file: str) -> dict[str, Any]:
+    """Return the unchecked values of a TOML file. Raises ConfigError, which names the file."""
     try:
         with open(file, "rb") as source:
-            document = tomllib.load(source)
+            return tomllib.load(source)
     except OSError as error:
         raise ConfigError(f"cannot be read: {(error.strerror or str(error)).lower()}", file) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise ConfigError(f"invalid TOML: {error}", file) from None
-    return Table(document, "", file)
 
 
 class Table:

@@ -297,7 +297,8 @@ def test_sentinel_follows_new_settings_and_addresses(shell: Shell) -> None:
     assert master(first["sentinel"])["parallel-syncs"] == "3"
     shell.output("down")
     port = free_row(1)
-    second = shell.up(folder, *services, "--set=sentinel.quorum=2", "--bind", BIND, "--port", f"redis={port}")
+    changes = ("--set=sentinel.quorum=2", "--unset=sentinel.parallel-syncs")
+    second = shell.up(folder, *services, *changes, "--bind", BIND, "--port", f"redis={port}")
     found = master(second["sentinel"])
     assert [found[key] for key in ("parallel-syncs", "quorum", "ip", "port")] == ["1", "2", BIND, str(port)]
 
@@ -376,17 +377,24 @@ def test_security_that_would_not_hold_is_refused(shell: Shell, text: str, words:
     assert message in done.stderr
 
 
-def test_start_without_the_earlier_security_gets_a_warning(shell: Shell) -> None:
-    (shell.cwd / "security.toml").write_text('[consul]\npassword = "secret"\n')
-    secured = ("--services", "consul=1", "--security", "security.toml")
-    starts = (secured, secured, ("--services", "kafka=1"), ("--services", "consul=1"))
-    warned = []
+def test_folder_keeps_security_and_settings_until_they_are_unset(shell: Shell) -> None:
+    folder, file = shell.root / "data", shell.cwd / "security.toml"
+    file.write_text('[sentinel]\npassword = "secret"\n')
+    starts = (
+        ("--services=sentinel=1", f"--security={file}", "--set=redis.maxmemory=10mb"),
+        ("--services=kv=1",),
+        ("--services=redis",),
+        ("--services=redis", "--unset=security.sentinel"),
+    )
+    found = []
     for words in starts:
-        done = shell.try_up(shell.root / "data", *words)
+        done = shell.try_up(folder, *words)
         assert done.returncode == 0, done
-        warned.append("no longer required: consul password" in done.stderr)
         shell.output("down")
-    assert warned == [False, False, False, True]
+        file.unlink(missing_ok=True)
+        text = (folder / "redis/1/redis.conf").read_text()
+        found.append(("requirepass" in text, "maxmemory 10mb" in text, "redis.maxmemory=10mb" in done.stderr))
+    assert found[2:] == [(True, True, True), (False, True, True)]
 
 
 def test_all_addresses_get_a_warning_and_the_advertised_name(shell: Shell) -> None:

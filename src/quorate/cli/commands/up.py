@@ -16,10 +16,11 @@ from functools import partial
 
 from quorate import __version__
 from quorate.cli import detach, logs, output, up_format, up_options
+from quorate.cli.up_kept_options import KeptOptions
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
-from quorate.cluster.security import record_protections, secured_options, secured_probes
+from quorate.cluster.security import read_tables, secured_options, secured_probes
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
 from quorate.common.time_units import MINUTE, SECOND
@@ -131,13 +132,10 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     # The members must not know of an upstream service, or Consul's would register its instances in that ZooKeeper.
     service_names = [name for name in SERVICES if name in sizes and name not in proxied]
     fixed = up_options.ports(arguments, sizes)
-    settings = up_options.settings(arguments, service_names)
-    options = ClusterOptions(settings, *up_options.hosts(arguments))
-    options = options._replace(temporary=arguments.temporary, faults=arguments.faults, safeguards=arguments.safeguards)
+    kept = KeptOptions(arguments.data_dir)
+    options = _options(arguments, kept, service_names)
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
-    if arguments.security:
-        options = secured_options(options, arguments.security, service_names)
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
@@ -153,7 +151,7 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     if options.settings:
         from quorate.cli.up_settings import check
 
-        for name in options.settings:
+        for name in filter(options.settings.get, service_names):
             check(SERVICES[name], folder.layout(name, 1, service_names))
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
@@ -161,7 +159,8 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
         # The agents inherit this, and otherwise refuse requests for the advertised name.
         os.environ[_HTTP_HOSTS] = f"{os.environ.get(_HTTP_HOSTS, '')} {options.host}"
     folder.write(service_names)
-    sys.stderr.write(record_protections(folder.path, options, service_names))
+    if not arguments.temporary:
+        kept.save()
     children = _children(folder, service_names, arguments.log_level)
     description = discovery.describe(folder, service_names)
     if upstream is not None:
@@ -208,6 +207,20 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
         return supervisor.run()
 
 
+def _options(arguments: argparse.Namespace, kept: KeptOptions, started: list[str]) -> ClusterOptions:
+    """Add the command line's options to ``kept``, and return those that apply to this start. Raises UsageError."""
+    given, hosts = up_options.settings(arguments, started), up_options.hosts(arguments)
+    tables = read_tables(arguments.security, started) if arguments.security else {}
+    notes = kept.drop(arguments.unset) + kept.update(given, tables)
+    if not arguments.temporary:
+        sys.stderr.write(notes)
+    options = ClusterOptions(kept.by_service(), *hosts)
+    options = options._replace(temporary=arguments.temporary, faults=arguments.faults, safeguards=arguments.safeguards)
+    if not kept.security:
+        return options
+    return secured_options(options, kept.security, arguments.security or kept.path, started)
+
+
 def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> console_launcher.ConsoleLauncher | None:
     """Listen on the console's port. A test's cluster has no console, unless a port is given. Raises UsageError."""
     if arguments.no_console or (arguments.with_parent is not None and arguments.console_port is None):
@@ -234,7 +247,7 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
         numbers = range(1, len(folder.ports[service.name]) + 1)
         children[service.name] = [_child(folder, service, number, log_level, program) for number in numbers]
         for number, child in enumerate(children[service.name], 1):
-            child.prepare = partial(up_format.prepare, folder, service.name, number)
+            child.prepare = partial(up_format.prepare, folder, service.name, number, service_names)
             child.proxy = service.proxy(folder.layout(service.name, number, service_names))
     # A replica or a sentinel that finds a Redis server absent tries again only a second later.
     servers = children.get("redis", [])

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 
+from quorate.cluster.services.redis_folders import FILE, followed, with_data
 from quorate.cluster.services.sentinel import LOGIN, credentials, elected, is_complete, port_directives
 from quorate.cluster.services.table import (
     HOST,
@@ -27,7 +28,6 @@ from quorate.common.extras import install_command
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 
-_FILE = "redis.conf"
 _NOTE = "program"
 """The file that records which executable created the data."""
 _PROGRAMS = ("redis-server", "valkey-server")
@@ -70,7 +70,13 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
-    return {**layout.tls_files("redis"), _FILE: directives_file(_directives(layout))}
+    return {**layout.tls_files("redis"), FILE: directives_file(_directives(layout))}
+
+
+def would_erase_replicas(layout: MemberLayout) -> bool:
+    """Return whether this server would start as an empty master that a server with data follows."""
+    port, masters, full = layout.ports["server"], followed(layout), with_data(layout)
+    return port not in full and masters.get(port, port) == port and port in map(masters.get, full)
 
 
 def _proxy(layout: MemberLayout) -> list[str]:
@@ -137,7 +143,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 SERVICE = Service(
     name="redis",
     command=(),
-    file=_FILE,
+    file=FILE,
     files=_files,
     ports={"server": 90},
     endpoints={"redis": "server"},

@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from quorate.cluster.services import redis_folders
 from quorate.cluster.services.table import (
     AUTHORITY,
     CERTIFICATE,
@@ -73,7 +74,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
     text = directives_file({**directives, **{_directive(key, name): value for key, value in settings.items()}})
     state = _read(layout, layout.number, STATE_FILE)
-    updated = _updated_state(layout, text, quorum) if state else _initial_state(layout, master)
+    updated = _updated_state(layout, text, quorum, master) if state else _initial_state(layout, master)
     return {**layout.tls_files("sentinel"), **({} if updated == state else {STATE_FILE: updated}), _FILE: text}
 
 
@@ -127,7 +128,7 @@ def _initial_state(layout: MemberLayout, master: int) -> str:
     return "".join(f"sentinel known-replica {name} {layout.options.host_ip} {port}\n" for port in replicas)
 
 
-def _updated_state(layout: MemberLayout, text: str, quorum: str) -> str:
+def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) -> str:
     """Return the state with the current addresses, and without the settings that ``text`` changes.
 
     The state overrides the configuration ``text``, and holds a copy of its settings from the last start.
@@ -140,8 +141,15 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str) -> str:
     if "quorum" in overrides or (monitor and monitor[3] != quorum):
         state = re.sub(_MONITOR.format(name), lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
     state = "".join(line for line in state.splitlines(True) if _name(line) not in changed - {"monitor"})
-    host, moved = layout.options.host_ip, layout.moved
-    return re.sub(_ADDRESS.format(name), lambda found: f"{found[1]} {host} {moved.get(int(found[2]), found[2])}", state)
+    last = last_master(layout)
+
+    def readdress(found: re.Match[str]) -> str:
+        port = layout.moved.get(int(found[2]), int(found[2]))
+        # A master that has lost its data changes places with its successor.
+        port = {last: master, master: last}.get(port, port)
+        return f"{found[1]} {layout.options.host_ip} {port}"
+
+    return re.sub(_ADDRESS.format(name), readdress, state)
 
 
 def _state(layout: MemberLayout, number: int) -> str:
@@ -157,7 +165,13 @@ def _name(line: str) -> str:
 
 
 def elected(layout: MemberLayout) -> int:
-    """Return the master's port: the one that the sentinels last agreed on, or otherwise the first server's."""
+    """Return the port of the server that starts as the master: the last one, unless only other servers have data."""
+    last, full = last_master(layout), redis_folders.with_data(layout)
+    return last if last in full or not full else full[0]
+
+
+def last_master(layout: MemberLayout) -> int:
+    """Return the master's port in the sentinels' files, or else in the servers' files, or else the first server's."""
     found, name = [], re.escape(master_name(layout.options))
     for number in range(1, len(layout.platform["sentinel"]) + 1):
         state = _state(layout, number)
@@ -167,7 +181,9 @@ def elected(layout: MemberLayout) -> int:
             found.append((int(epoch[1]), layout.moved.get(port, port)))
     servers = [ports["server"] for ports in layout.platform["redis"]]
     known = [(epoch, port) for epoch, port in found if port in servers]
-    return max(known)[1] if known else servers[0]
+    if known:
+        return max(known)[1]
+    return next((port for port in redis_folders.followed(layout).values() if port in servers), servers[0])
 
 
 def _read(layout: MemberLayout, number: int, name: str) -> str:

@@ -1,0 +1,54 @@
+"""The settings that a data folder of ``quorate up`` keeps."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from quorate.cli.up_kept_options import FILE, KeptOptions
+from quorate.cluster.data_dir import MARKER
+from quorate.errors import UsageError
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> str:
+    (tmp_path / MARKER).touch()
+    return str(tmp_path)
+
+
+def test_settings_are_listed_changed_and_dropped(folder: str) -> None:
+    first = KeptOptions(folder)
+    redis = {"requirepass": "1234", "maxmemory": "1mb", "hz": "5", "loadmodule": "x.so"}
+    notes = first.update({"kafka": {"log.retention.ms": "-1"}, "redis": redis}, {"kv": {"tls": True}})
+    assert notes == "--set redis.loadmodule applies only to this start\n"
+    assert first.by_service()["redis"] == redis
+    first.save()
+    assert Path(first.path).stat().st_mode & 0o777 == 0o600
+
+    second = KeptOptions(folder)
+    assert second.drop(["redis.HZ", "kv.typo"]) == "warning: --unset kv.typo: the data folder keeps no such setting\n"
+    notes = second.update({"redis": {"maxmemory": "2mb"}}, {"kafka": {"tls": True}})
+    assert notes.endswith(": kafka.log.retention.ms=-1, redis.requirepass, security.kv\n")
+    second.save()
+
+    third = KeptOptions(folder)
+    assert third.by_service()["redis"] == {"requirepass": "1234", "maxmemory": "2mb"}
+    assert list(third.security) == ["kv", "kafka"]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "message"),
+    [
+        ("redis.LoadModule", "x.so", "only on the command line"),
+        ("sentinel.notification-script", "x", "only on the command line"),
+        ("registry.Watches.args", "x", "only on the command line"),
+        ("consul.enable_local_script_checks", "true", "only on the command line"),
+        ("redis.include", "x", "manages this setting"),
+        ("redis.hz", "5\nloadmodule x.so", "on one line"),
+        ("redis.hz", 5, "is damaged"),
+    ],
+)
+def test_a_folder_cannot_name_a_program(folder: str, name: str, value: object, message: str) -> None:
+    Path(folder, FILE).write_text(json.dumps({"set": {name: value}, "security": {}}))
+    with pytest.raises(UsageError, match=f"{FILE}.*{message}"):
+        KeptOptions(folder)
