@@ -8,6 +8,7 @@
     virtual     the same processes and ports in virtual time
     clusters    the clusters by name
     machine     the Hypothesis state machine that chooses the steps
+    deployment  the base of the operators of whole deployments: datacenter and up_folder
     system      processes, ports and slow links
     servers     the base of the drivers: store, kafka, zookeeper and consul
 """

@@ -13,15 +13,18 @@ from tests.support.random_operator.driver import Driver
 from tests.support.random_operator.model import Operator, Step
 
 
+def possible_step(possible: list[Step], choice: Random) -> Step:
+    """Choose a step. The kind comes first, so that one with many arguments is not more likely than others."""
+    kind = choice.choice(sorted({step.kind for step in possible}))
+    return choice.choice([step for step in possible if step.kind == kind])
+
+
 def choose(operator: Operator, choice: Random) -> None:
     """Apply a possible step. Often also start its member, and write."""
-    possible = operator.possible()
-    # The kind comes first, so that one with many arguments is not more likely than others.
-    kind = choice.choice(sorted({step.kind for step in possible}))
-    step = choice.choice([step for step in possible if step.kind == kind])
+    step = possible_step(operator.possible(), choice)
     operator.apply(step)
     start = Step("start", step.node)
-    if kind not in ("stop", "kill") and choice.random() < 0.7 and start in operator.possible():
+    if step.kind not in ("stop", "kill") and choice.random() < 0.7 and start in operator.possible():
         operator.apply(start)
     if choice.random() < 0.5:
         operator.apply(Step("write"))
