@@ -22,6 +22,7 @@ from quorate.kafka.log.meta_properties import (
 from quorate.kafka.metadata.checkpoint import BOOTSTRAP
 from quorate.kafka.metadata.position import MetadataPosition, unpack_position_file
 from quorate.kafka.quorum import kraft_import, member
+from quorate.kafka.quorum.host import restore_advice
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -143,8 +144,8 @@ class Survey:
         if config.is_only_voter:
             raise UsageError(
                 f"{self.with_partitions[0]} holds partitions, but the only controller finds no metadata in"
-                f" {config.metadata_dir}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move"
-                " the partitions away"
+                f" {config.metadata_dir}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or"
+                f" {restore_advice(config)}. For a new cluster, move everything out of the directories"
             )
 
 
@@ -185,11 +186,11 @@ class StorageDirectories:
 def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str]) -> str:
     command = config.format_command
     if cluster_id and config.is_only_voter and config.metadata_dir in unformatted:
-        return "Otherwise restore it from a backup, because no other controller has the metadata."
+        return f"Otherwise restore it from a backup, or {restore_advice(config)}."
     if cluster_id:
         return f"If a disk was replaced or a log directory was added, run `{command} --join`."
     if config.is_only_voter:
-        return f"For a new cluster, run `{command} --new-cluster`."
+        return f"For a new cluster, run `{command} --new-cluster`. If a disk was replaced, {restore_advice(config)}."
     new = f"run `{command} --new-cluster` on one controller" if config.controller else "format a controller first"
     return (
         f"For a new cluster, {new}, which prints the command for the other nodes. If a disk was replaced or this node"

@@ -43,9 +43,11 @@ from quorate.kafka.network.request import Request
 from quorate.kafka.network.sasl_server import SaslServerAuthenticator
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.network.transports import Transports
-from quorate.kafka.partition_health import partition_problems
+from quorate.kafka.partition_health import log_problems, partition_problems, restoring_problem
+from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.broker_lifecycle import BrokerLifecycleManager, RegistrationData
 from quorate.kafka.quorum.member import ControllerMember
+from quorate.kafka.quorum.metadata_copy import MetadataCopy
 from quorate.kafka.quorum.observer import MetadataObserver
 from quorate.kafka.replication.replica_fetcher import ReplicaFetcherManager
 from quorate.kafka.replication.replica_manager import ReplicaManager
@@ -97,7 +99,7 @@ class KafkaNode:
         self._failed = failed
         self._ready = ready
         self.changed: Callable[[], None] = lambda: None
-        """Called when ``problem`` or the active controller may have changed."""
+        """Called when ``quorum_problem`` or the active controller may have changed."""
         self.folders = StorageDirectories(env, disks, config, unusable or {})
         cluster_id = self.folders.cluster_id
         self.dynamic = DynamicBrokerConfig(config)
@@ -118,8 +120,15 @@ class KafkaNode:
             self.metadata.dispatcher.health = lambda request: self.health()
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:
+            copy = MetadataCopy(disks, f"{config.metadata_dir}/{kraft_import.FOLDER}", config.node_id)
+            self.folders.positions |= copy.positions
             self.metadata = MetadataObserver(
-                self.transports.controllers, config, cluster_id, self.folders.positions.values()
+                self.transports.controllers,
+                config,
+                cluster_id,
+                self.folders.positions.values(),
+                copy,
+                lambda: -1 if self.broker is None else self.broker.epoch(),
             )
         self.metadata.listen(self.dynamic)
         if config.broker:
@@ -127,6 +136,11 @@ class KafkaNode:
 
     @property
     def problem(self) -> str:
+        """The reason why this node is not ready, with the remedy, or an empty string."""
+        return self.quorum_problem or ("" if self.broker is None else restoring_problem(self.broker.replicas))
+
+    @property
+    def quorum_problem(self) -> str:
         """The reason why a quorum does not confirm this node, with the remedy, or an empty string."""
         if self.metadata.problem or self.broker is None:
             return self.metadata.problem or ""
@@ -138,6 +152,8 @@ class KafkaNode:
         image, quorum = self.metadata.image, self.metadata.health()
         brokers = [str(broker) for broker in sorted(image.brokers) if not image.brokers[broker].fenced]
         partitions = partition_problems(image, TopicConfigs(self.config, image), self.config.node_id)
+        if self.broker is not None:
+            partitions += log_problems(self.config, self.broker.replicas, self.broker.coordinators)
         return quorum._replace(
             problem=self.problem,
             cluster_problems=[*quorum.cluster_problems, *partitions],
@@ -312,6 +328,7 @@ class Broker:
             left -= 1
             if not left and self.replicas.log_dirs.online():
                 try:
+                    self.replicas.log_dirs.check_duplicates(self.config.log_dirs)
                     self._serve()
                 except QuorateError as problem:
                     self._node._failed(str(problem))

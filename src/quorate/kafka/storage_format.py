@@ -82,7 +82,8 @@ def format_node(
             if config.node_id in plan.voters:
                 identity.directory_id = plan.voters[config.node_id].directory_id
             execute(f"{root}/{kraft_import.FOLDER}", _write(BOOTSTRAP, _bootstrap(config, plan, now_ms)))
-            if plan.joins:
+            # A position shows that the cluster exists, although a script formats every directory as a founder's.
+            if plan.joins or any(position.entry for position in found.positions.values()):
                 make_joiner(config, execute)
             elif disks(f"{root}/{member.FOLDER}").exists(JOINING):
                 execute(f"{root}/{member.FOLDER}", [Remove(JOINING), Sync("")])

@@ -26,7 +26,7 @@ from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
 from quorate.kafka.metadata.checkpoint import BOOTSTRAP
-from quorate.node.kafka.export_state import GUARD
+from quorate.kafka.quorum.kraft_import import GUARD
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -6,7 +6,7 @@ import pytest
 from tests.support.kafka import format_file
 
 from quorate.consensus.paxos.host import JOINING
-from quorate.node.kafka.export_state import GUARD
+from quorate.kafka.quorum.kraft_import import GUARD
 from quorate.node.maintenance import rejoin
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from quorate.cli import up_format
 from quorate.cluster.data_dir import DataFolder
-from quorate.consensus.paxos.host import JOINING
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import CorruptionError, UsageError
 from quorate.node.store import config as nodeconfig
@@ -83,17 +82,17 @@ def test_incomplete_directory_is_neither_served_nor_formatted(config: KvConfig, 
 
 
 def test_up_founds_a_store_only_if_no_member_has_data(tmp_path: Path) -> None:
-    def start() -> list[list[str]]:
+    def start() -> list[bool]:
         folder = DataFolder(str(tmp_path))
         folder.choose_ports(3, None)
         folder.write(["kv"])
         for number in (1, 2, 3):
             up_format.prepare(folder, "kv", number)
         os.close(folder.lock)
-        return [sorted(path.name for path in data.glob("quorate.*")) for data in datas]
+        return [directory.check_owner(nodeconfig.load(str(file))).founder for file in files]
 
-    datas = [tmp_path / f"kv/{number}/data" for number in (1, 2, 3)]
-    founder, joiner = [directory.FILE], [directory.FILE, JOINING]
+    files = [tmp_path / f"kv/{number}/node.toml" for number in (1, 2, 3)]
+    founder, joiner = True, False
     assert start() == [founder] * 3
     third = nodeconfig.load(str(tmp_path / "kv/3/node.toml"))
     log(third)

@@ -13,6 +13,8 @@ from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.quorum.kraft_import import FOLDER
+from quorate.kafka.quorum.metadata_copy import COPY
 
 SHORT_INTERVALS: dict[str, Any] = {
     "log_initial_task_delay_ms": 500,
@@ -101,11 +103,18 @@ def restart(nodes: Nodes, *numbers: int) -> None:
 def rejoin_broker(nodes: Nodes, node: int) -> None:
     """Change a stopped node's files as ``quorate rejoin kafka-broker`` does."""
     nodes.stopped.pop(node, None)
+    nodes.files(node, f"{nodes.config(node).metadata_dir}/{FOLDER}").remove(COPY)
     for directory in nodes.log_dirs:
         files = nodes.files(node, directory)
         for name in filter(parse_folder, files.list("")):
             files.execute(Write(f"{name}/{REJOINED}", 0, [b""]))
         files.remove(METADATA_POSITION)
+
+
+def accept_losses(nodes: Nodes) -> None:
+    """Run an unclean election for all partitions."""
+    Client(nodes, 1).request(Api.ELECT_LEADERS, 2, election_type=1, topic_partitions=None)
+    nodes.advance(3)
 
 
 def delete_topic(nodes: Nodes) -> None:

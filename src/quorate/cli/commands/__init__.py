@@ -125,9 +125,10 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "backup kv node.toml monday",
         ),
         "restore": (
-            "restore a backup into a member of a new ensemble or store",
+            "restore a member of a new ensemble or store, or a Kafka controller",
             "restore zookeeper zoo.cfg monday",
             "restore kv node.toml monday",
+            "restore kafka-controller server.properties --from broker2 broker3",
         ),
         "rejoin": (
             "set a stopped node's history aside, to resolve a conflict of two histories",

@@ -144,6 +144,18 @@ def _run_with_zookeeper(
         raise config.locate(error) from None
 
 
+def _restore_copied_folder(config: ServerConfig) -> None:
+    from quorate.kafka.quorum.kraft_import import FOLDER
+    from quorate.kafka.quorum.metadata_copy import COPY
+
+    if config.is_only_voter and os.path.exists(f"{config.metadata_dir}/{FOLDER}/{COPY}"):
+        # Imported on demand, to keep start-up fast.
+        from quorate.node.maintenance.restore_kafka import restore_copied_folder
+
+        if summary := restore_copied_folder(config):
+            logging.getLogger(__name__).warning("%s", summary)
+
+
 def run(arguments: argparse.Namespace) -> int:
     hide_arguments(filter(_is_secret, arguments.override))
     ignored = IgnoredSettings(arguments.strict_config)
@@ -163,6 +175,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     try:
         source.format(config)
+        _restore_copied_folder(config)
         return process.run(config)
     except ConfigError as error:
         raise config.locate(error) from None

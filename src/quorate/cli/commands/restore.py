@@ -2,13 +2,17 @@
 
 Restore the same backup on every member before starting any of them. The numbers that clients compare (zxids, versions,
 revisions) continue far above those of the old cluster, and its sessions and leases are ended (decision 22).
+
+A Kafka controller instead continues its cluster, with the metadata that other nodes have (decision 51).
 """
 
 import argparse
 from typing import Final
 
 from quorate.cli import output
+from quorate.node.maintenance import format_kafka
 from quorate.node.maintenance.restore import restore
+from quorate.node.maintenance.restore_kafka import restore_controller
 
 _RESTORES: Final = 50
 """The maximum number of restores of one backup. Znode versions have only 31 bits."""
@@ -34,10 +38,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             default=0,
             help="number of earlier restores of this or a later backup; the same for every member (default: 0)",
         )
+    kafka = services.add_parser("kafka-controller", help="restore a Kafka controller from other nodes")
+    kafka.add_argument(
+        "config", metavar="SERVER.PROPERTIES", nargs="?", help="its configuration file (default: the KAFKA_* variables)"
+    )
+    kafka.add_argument(
+        "--from",
+        dest="sources",
+        metavar="FOLDER",
+        nargs="+",
+        action="extend",
+        required=True,
+        help="copies of the nodes' __cluster_metadata-0; the newest is restored",
+    )
+    output.add_argument(kafka)
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Restore the backup, and return 0. Raises UsageError or QuorateError."""
-    summary = restore(arguments.service, arguments.config, arguments.backup, arguments.restored)
+    if arguments.service == "kafka-controller":
+        summary = restore_controller(format_kafka.load(arguments.config), arguments.sources)
+    else:
+        summary = restore(arguments.service, arguments.config, arguments.backup, arguments.restored)
     output.print_result(arguments, summary, {"summary": summary})
     return 0

@@ -3,31 +3,29 @@
 Both are Kafka's requests, for partition 0 of ``__cluster_metadata``. Any controller serves them from the entries that
 it has applied, which are committed, but only to a broker whose positions are in that history (``metadata.position``).
 
-The payload has Quorate's own format, and begins with the position that it leads to. For Fetch, log entries follow, each
-preceded by the offset of its first record (i64) and its length (u32). For FetchSnapshot, it is a snapshot
-(``kafka.metadata.snapshot``), in parts.
+The payload has Quorate's own format (``metadata.update``). For Fetch, it has log entries. For FetchSnapshot, it has a
+snapshot (``metadata.snapshot``), in parts.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import islice
-from struct import Struct
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.terms import TermHistory
+from quorate.consensus.terms import TermHistory, up_to
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
 from quorate.kafka.metadata.position import MetadataPosition, position_of, unpack_positions
 from quorate.kafka.metadata.snapshot import snapshot
+from quorate.kafka.metadata.update import ENTRY, MetadataUpdate
 from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.timings import METADATA_FETCH_WAIT_MAX
 
 TOPIC = "__cluster_metadata"
 TOPIC_ID = bytes(15) + b"\x01"
-ENTRY = Struct(">qI")
 KEPT_BYTES = 4 << 20
 """The bytes of recent entries to keep. A node that is further behind gets a snapshot."""
 PART_BYTES = 1 << 20
@@ -173,7 +171,7 @@ class MetadataFetchApis:
         }
         if offset <= image.offset and not missing:
             if self._entries and self._entries[0][0] <= offset and (offset or not self._replaced):
-                partition["records"] = self._entries_from(offset)
+                partition["records"] = self._entries_from(offset, positions)
             else:
                 partition["snapshot_id"] = {"end_offset": image.offset + 1, "epoch": 0}
         request.respond(
@@ -185,8 +183,11 @@ class MetadataFetchApis:
             }
         )
 
-    def _entries_from(self, offset: int) -> bytes:
-        """Return the encoded entries from ``offset`` on, which must be the start of an entry, after their position."""
+    def _entries_from(self, offset: int, positions: list[MetadataPosition]) -> bytes:
+        """Return the update from ``offset`` on, which must be the start of an entry.
+
+        The last of ``positions`` is that of the broker's image.
+        """
         found: list[bytes] = []
         history = self._history()
         size, end = 0, position_of(history, self._image)
@@ -197,7 +198,8 @@ class MetadataFetchApis:
                     break
                 found += (ENTRY.pack(first, len(entry)), entry)
                 size += len(entry)
-        return b"".join([end.pack(), *found])
+        has_terms = positions and positions[-1].term == end.term
+        return MetadataUpdate(end, () if has_terms else up_to(history.terms, end.entry), b"".join(found)).pack()
 
     def _fetch_snapshot(self, request: Request) -> None:
         try:
@@ -217,7 +219,8 @@ class MetadataFetchApis:
         if position == 0 and self._snapshot[0] < max(end, 0):
             self._snapshot_requests.append(request)
             if len(self._snapshot_requests) == 1:
-                head = position_of(self._history(), self._image).pack()
+                history = self._history()
+                head = MetadataUpdate(position_of(history, self._image), up_to(history.terms, history.end)).pack()
                 self._encode_snapshot(self._image.offset + 1, snapshot(self._image.copy()), [head])
             return
         cached_end, data = self._snapshot

@@ -283,9 +283,10 @@ class BrokerLifecycleManager:
         name = ours if ours.entry else "that of Apache Kafka or of another cluster"
         self._failed(
             f"the metadata has two histories: {name} in {where or 'this broker'}, and {theirs} on the controllers,"
-            " which may be restored from an older backup, or lack their volumes. Mount the right volumes, or run"
-            f" `{self._registration.rejoin}` to accept the controllers' history. Follow the runbook: a broker that"
-            " has not rejoined wins its partitions, however far it lags"
+            " which may be restored from an older backup, or lack their volumes. Mount the right volumes. If those are"
+            " lost, give one controller the newest metadata of all nodes, with `quorate restore kafka-controller`. Only"
+            f" to give up this node's history, and the topics that only it has, run `{self._registration.rejoin}`."
+            " Follow the runbook: a broker that has not rejoined wins its partitions, however far it lags"
         )
 
     def _on_error(self, api: Api, code: ErrorCode, reason: str) -> None:

@@ -27,6 +27,7 @@ from quorate.kafka.log.meta_properties import id_text
 from quorate.kafka.metadata.checkpoint import Voter
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, Message
+from quorate.kafka.quorum.kraft_import import FOLDER
 from quorate.kafka.timings import CONTROLLER_SILENCE_MAX
 
 if TYPE_CHECKING:
@@ -163,11 +164,20 @@ def address_of(member: PaxosMember) -> Address:
     return split_host_port(member.addresses[PEER])
 
 
+def restore_advice(config: "ServerConfig") -> str:
+    """Return the clause that tells how to give this controller the metadata of other nodes."""
+    return f"run `{config.command('restore kafka-controller')} --from FOLDER...` with each broker's {FOLDER}"
+
+
 def host_settings(
-    config: "ServerConfig", cluster_id: str, folder: str, directory: bytes, initial: Mapping[int, Voter]
+    config: "ServerConfig", cluster_id: str, folder: str, directory: bytes, initial: Mapping[int, Voter] | None = None
 ) -> HostSettings:
-    """Return the settings for the log in ``folder``. ``initial`` are the voters in Apache Kafka's files, if any."""
+    """Return the settings for the log in ``folder``.
+
+    ``initial`` is None unless the directory is marked as a founder's. It then has the voters of a dynamic quorum.
+    """
     listener, node, is_static = config.controller_listeners[0], config.node_id, not config.is_dynamic_controller
+    is_marked, initial = initial is not None, initial or {}
     if is_static:
         entries = {other: {PEER: join_host_port(*address)} for other, address in config.voters.items()}
         entries[node][LISTED] = ",".join(map(str, sorted(entries)))
@@ -197,9 +207,9 @@ def host_settings(
         folder=folder,
         directory=id_text(directory),
         # As in Kafka, an initial voter is a node id with a directory id.
-        joining=not is_static and (node not in initial or initial[node].directory_id != directory),
+        joining=not (is_marked if is_static else node in initial and initial[node].directory_id == directory),
         adopts_best_log=is_static,
         rejoin=config.command("rejoin kafka-controller"),
-        recover=recover,
+        recover=f"{recover}. If no controller has the metadata, stop them, and {restore_advice(config)}",
         add="",
     )

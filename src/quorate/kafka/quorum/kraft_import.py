@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 FOLDER = "__cluster_metadata-0"
+GUARD = "quorate-kafka-export-is-required.log"
+"""A file in ``FOLDER`` of a controller that has had Quorate's metadata. See ``node.kafka.export_state``."""
 _BOOTSTRAP = "bootstrap.checkpoint"
 """The features and users that ``kafka-storage format`` chose, up to Kafka 4.3. It is next to ``FOLDER``."""
 _CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")

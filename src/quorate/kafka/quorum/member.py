@@ -34,6 +34,7 @@ from quorate.kafka.quorum.channel import ControllerChannel
 from quorate.kafka.quorum.host import ControllerHost, host_settings
 from quorate.kafka.quorum.initial_state import ImportCheck, InitialState, is_imported
 from quorate.kafka.quorum.listener import ControllerApis
+from quorate.kafka.quorum.metadata_copy import COPY
 from quorate.kafka.quorum.voter_changes import VoterChanges
 from quorate.kafka.quorum.voters import QuorumApis
 from quorate.kafka.timings import BROKER_SILENCE_MAX, SUSPICION_TIME, VOTERS_INTERVAL
@@ -103,6 +104,9 @@ class ControllerMember:
         quorum_epoch, copy = kraft_import.quorum_epoch(kraft), None
         if not is_imported(journal, quorum_epoch):
             copy = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
+        # Those files mark a founder, until the node has been part of a cluster in either role.
+        has_belonged = kraft.exists(kraft_import.GUARD) or kraft.exists(COPY)
+        founders = None if copy is None or has_belonged else copy.voters
         epoch = max(quorum_epoch, 0 if copy is None else copy.epoch, int(has_partitions))
         self._initial_state = InitialState(
             env, config.node_id, self._founders, copy, epoch, self._is_connected, self._hand_over
@@ -117,7 +121,7 @@ class ControllerMember:
             snapshots,
             config,
             cluster_id,
-            host_settings(config, cluster_id, folder, directory, {} if copy is None else copy.voters),
+            host_settings(config, cluster_id, folder, directory, founders),
             self._create_controller,
             failed,
             role_changed=self._role_changed,

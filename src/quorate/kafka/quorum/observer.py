@@ -1,6 +1,7 @@
 """The metadata of a node that is only a broker. It fetches from one controller, and switches when that one fails."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
@@ -8,18 +9,19 @@ from quorate.common import internal_errors
 from quorate.common.environment import Environment, Timer
 from quorate.common.health import LEADER, Health, history_view
 from quorate.common.time_units import MILLISECOND
+from quorate.consensus.terms import Terms
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka import timings
-from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
+from quorate.kafka.controller.metadata_fetch import TOPIC, TOPIC_ID
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import NO_LEADER, MetadataDelta, MetadataImage, MetadataListener
-from quorate.kafka.metadata.position import SIZE, MetadataPosition, unpack_positions
-from quorate.kafka.metadata.records import unpack_entry
-from quorate.kafka.metadata.replay import replay
+from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.metadata.snapshot import SnapshotLoader
+from quorate.kafka.metadata.update import MetadataUpdate
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.channel import ControllerChannel
+from quorate.kafka.quorum.metadata_copy import MetadataCopy
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -32,16 +34,31 @@ _BEYOND_THE_END = (1 << 63) - 1
 class MetadataObserver:
     """The ``MetadataSource`` of a broker-only node. It follows the metadata log with Fetch and FetchSnapshot.
 
-    ``stored`` are the positions in the log directories. The image gets nothing from a history that lacks one.
+    ``stored`` are the positions in the node's directories. The image gets nothing from a history that lacks one.
+
+    From the broker's registration on, each change is written to ``copy`` before it is applied, so the logs depend on
+    nothing that the copy lacks. Until then the controllers may still refuse the broker, and the old copy stays.
+    ``broker_epoch()`` returns the offset of that registration, or -1.
     """
 
     def __init__(
-        self, env: Environment, config: "ServerConfig", cluster_id: str, stored: Iterable[MetadataPosition]
+        self,
+        env: Environment,
+        config: "ServerConfig",
+        cluster_id: str,
+        stored: Iterable[MetadataPosition],
+        copy: MetadataCopy,
+        broker_epoch: Callable[[], int],
     ) -> None:
         self.image = MetadataImage(cluster_id)
         self.position = MetadataPosition()
         self._stored = b"".join(position.pack() for position in stored)
-        self._snapshot_position = self.position
+        self._terms: Terms = ()
+        self._snapshot_head = MetadataUpdate(self.position, ())
+        self._copy = copy
+        self._broker_epoch = broker_epoch
+        self._storing = False
+        """Whether a fetched change waits for the copy. Nothing else is fetched meanwhile."""
         self.controllers = ControllerChannel(
             env, config.node_id, config.voters, lambda: self.leader, None, self._catch_up
         )
@@ -69,7 +86,8 @@ class MetadataObserver:
     def health(self) -> Health:
         # The position's term may be an older one, because a term without records does not reach this node.
         view = {LEADER: f"controller {self.leader}", **history_view(self.position.origin, 0)}
-        return Health(view=view, internal_errors=internal_errors.repeated())
+        problems = [self._copy.problem] if self._copy.problem else []
+        return Health(cluster_problems=problems, view=view, internal_errors=internal_errors.repeated())
 
     def suspects(self, broker: int) -> bool:
         """Return False. This node is connected to only one controller, so it cannot observe other brokers."""
@@ -89,6 +107,7 @@ class MetadataObserver:
 
     def stop(self) -> None:
         self._stopped = True
+        self._copy.stop()
         if self._timer is not None:
             self._timer.cancel()
         if self._link is not None:
@@ -142,7 +161,8 @@ class MetadataObserver:
         return {"metadata_positions": self._stored + self.position.pack()}
 
     def _fetch(self) -> None:
-        assert self._link is not None
+        if self._link is None or self._storing:
+            return
         request = _fetch_request(self.image.offset + 1, timings.METADATA_FETCH_WAIT // MILLISECOND) | self._positions()
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
@@ -168,30 +188,44 @@ class MetadataObserver:
         if end >= 0:
             self._restorer = SnapshotLoader(self.image.cluster_id)
             self._fetch_snapshot(end, 0)
-            return
-        self._apply(partition["records"] or b"")
-        self._fetch()
+        elif partition["records"]:
+            self._store(MetadataUpdate.unpack(partition["records"]))
+        else:
+            self._fetch()
 
-    def _apply(self, entries: bytes) -> None:
-        """Apply fetched log entries. Raises RemoteProtocolError if they are malformed or not consecutive."""
+    def _has_registration(self, update: MetadataUpdate) -> bool:
+        return 0 <= self._broker_epoch() <= update.position.offset
+
+    def _store(self, update: MetadataUpdate) -> None:
+        self._storing = True
+        apply = partial(self._apply, update)
+        if not self._has_registration(update):
+            apply()
+        elif self._copy.needs_snapshot:
+            self._copy.replace(self.image, [MetadataUpdate(self.position, self._terms), update], apply)
+        else:
+            self._copy.append(update, apply)
+
+    def _apply(self, update: MetadataUpdate) -> None:
         delta = MetadataDelta()
-        at = SIZE
-        while at < len(entries):
-            first, length = ENTRY.unpack_from(entries, at)
-            at += ENTRY.size
-            if first != self.image.offset + 1:
-                raise RemoteProtocolError(f"metadata from offset {first}, expected {self.image.offset + 1}")
-            replay(self.image, unpack_entry(entries[at : at + length]), delta)
-            at += length
-        if entries:
-            self.position = _position_before(entries)
-        self._publish(delta)
+        try:
+            update.apply(self.image, delta)
+        except RemoteProtocolError as error:
+            log.warning("a controller has sent invalid metadata: %s", error)
+            self._copy.invalidate()
+            self._storing = False
+            if self._link is not None:
+                self._link.abort()
+        else:
+            self._publish(update, delta)
 
-    def _publish(self, delta: MetadataDelta) -> None:
+    def _publish(self, update: MetadataUpdate, delta: MetadataDelta) -> None:
+        self.position, self._terms, self._storing = update.position, update.terms or self._terms, False
         if delta:
             for listener in self._listeners:
                 listener.metadata_changed(self.image, delta)
         self._release()
+        self._fetch()
 
     # ---- snapshots
 
@@ -214,7 +248,8 @@ class MetadataObserver:
         data = partition["unaligned_records"]
         position = partition["position"] + len(data)
         if not partition["position"]:
-            self._snapshot_position, data = _position_before(data), data[SIZE:]
+            first = MetadataUpdate.unpack(data)
+            self._snapshot_head, data = first._replace(body=b""), first.body
         try:
             restorer.feed(data)
             if position < partition["size"]:
@@ -223,20 +258,17 @@ class MetadataObserver:
             restorer.finish()
         except CorruptionError as error:
             raise RemoteProtocolError(str(error)) from None
-        self._restorer = None
-        self.image.replace_with(restorer.image)
-        self.position = self._snapshot_position
+        self._restorer, self._storing = None, True
+        if self._has_registration(self._snapshot_head):
+            self._copy.replace(restorer.image, [self._snapshot_head], partial(self._adopt, restorer.image))
+        else:
+            self._adopt(restorer.image)
+
+    def _adopt(self, image: MetadataImage) -> None:
+        self.image.replace_with(image)
         delta = MetadataDelta()
         delta.is_snapshot = True
-        self._publish(delta)
-        self._fetch()
-
-
-def _position_before(payload: bytes) -> MetadataPosition:
-    """Return the position with which a controller's payload begins. Raises RemoteProtocolError."""
-    if len(payload) < SIZE:
-        raise RemoteProtocolError(f"metadata of {len(payload)} bytes, expected at least {SIZE}")
-    return unpack_positions(payload[:SIZE])[0]
+        self._publish(self._snapshot_head, delta)
 
 
 def _fetch_request(offset: int, wait_ms: int) -> Message:

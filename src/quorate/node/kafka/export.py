@@ -4,7 +4,7 @@ Both metadata logs live in ``__cluster_metadata-0``, Quorate's in the subdirecto
 through these states. One atomic step enters each of them, so the export can be killed at any time, and run again.
 
 *Live*
-    Quorate's log has the metadata. Quorate starts, and Apache Kafka refuses (``kafka_export_state.GUARD``).
+    Quorate's log has the metadata. Quorate starts, and Apache Kafka refuses (``kraft_import.GUARD``).
 *Offered*
     ``quorate/offers`` exists (``kafka_export_offers``). Both refuse. The others may have finished with this offer,
     so the log must not vote or grow any more. The operator may go back to *live* if no controller is further.
@@ -35,11 +35,12 @@ from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.initial_state import is_imported
+from quorate.kafka.quorum.kraft_import import GUARD
 from quorate.kafka.quorum.member import FOLDER
 from quorate.node.kafka import export_offers
 from quorate.node.kafka.directories import lock, survey
 from quorate.node.kafka.export_offers import Offer, checksum, choose
-from quorate.node.kafka.export_state import GUARD, staged, staged_name
+from quorate.node.kafka.export_state import staged, staged_name
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import switch_to_owner
 

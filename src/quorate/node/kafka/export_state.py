@@ -17,7 +17,6 @@ from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
-GUARD = "quorate-kafka-export-is-required.log"
 _STAGED = re.compile(r"quorate-kafka-export-is-unfinished\.(\d+)\.(\d+)\.log")
 
 
@@ -58,7 +57,7 @@ class Guard:
         if self._done or image.offset < 0:
             return
         self._done = True
-        path = f"{self._folder}/{GUARD}"
+        path = f"{self._folder}/{kraft_import.GUARD}"
         try:
             if not os.path.exists(path):
                 os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644))

@@ -54,7 +54,7 @@ async def _force(config: ServerConfig, identity: MetaProperties) -> str:
             replay_entry(loader.image, command)
         if loader.image.offset < 0:
             raise _no_metadata(config)
-        own = host_settings(config, identity.cluster_id, folder, identity.directory_id, {}).announcement(found.id)
+        own = host_settings(config, identity.cluster_id, folder, identity.directory_id).announcement(found.id)
         _require_stopped(own, voters)
         index = history.end + 1
         terms = appended(history.terms, Term(index, int.from_bytes(env.secret(8)), 0, time.time_ns() // 10**6, (sid,)))

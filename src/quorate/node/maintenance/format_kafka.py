@@ -11,6 +11,7 @@ from quorate.errors import UsageError
 from quorate.kafka.config import parser, variables
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.log.meta_properties import PROPERTIES
+from quorate.kafka.quorum.host import restore_advice
 from quorate.kafka.storage_format import FormatPlan
 from quorate.node.kafka import directories
 from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
@@ -45,7 +46,10 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
         advice = f". To format {', '.join(found.unformatted)}, use --join" if found.unformatted else ""
         raise UsageError(f"{next(iter(found.identities))} is already formatted, for cluster {found.cluster_id}{advice}")
     if joins and config.is_only_voter and config.metadata_dir in found.unformatted:
-        raise UsageError(f"{config.file}: controller.quorum.voters has no other controller whose cluster it could join")
+        raise UsageError(
+            f"{config.file}: controller.quorum.voters has no other controller whose cluster it could join. If a disk"
+            f" was replaced, {restore_advice(config)}"
+        )
     cluster_id = cluster_id or found.cluster_id
     # The refusal of an unformatted node has this placeholder.
     if cluster_id == "ID" or (not cluster_id and (joins or not config.controller)):

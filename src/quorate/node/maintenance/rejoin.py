@@ -16,9 +16,11 @@ from quorate.kafka.metadata.position import unpack_position_file
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
 from quorate.kafka.quorum.initial_state import is_imported
+from quorate.kafka.quorum.kraft_import import GUARD
+from quorate.kafka.quorum.metadata_copy import COPY
 from quorate.kafka.storage_format import make_joiner
 from quorate.node.kafka.directories import execute, lock, survey
-from quorate.node.kafka.export_state import GUARD, require_no_export
+from quorate.node.kafka.export_state import require_no_export
 from quorate.node.maintenance import format_kafka
 from quorate.node.maintenance.backup import sync
 from quorate.node.maintenance.store_directory import locked
@@ -45,12 +47,12 @@ def kv(file: str) -> str:
 def set_kv_aside(config: nodeconfig.KvConfig) -> str:
     """Leave the locked directory of a store's member unformatted. Return and raise as ``kv`` does."""
     # The identity comes first: without it, the member does not start on a part of its files.
-    return _set_aside(config.data_dir, (directory.FILE, *directory.DATA))
+    return set_aside(config.data_dir, (directory.FILE, *directory.DATA))
 
 
 def set_zookeeper_aside(folder: str) -> str:
     """Leave no trace of a history in a locked dataDir or dataLogDir. Return and raise as ``kv`` does."""
-    return _set_aside(folder, (FOLDER, superblock.FILE))
+    return set_aside(folder, (FOLDER, superblock.FILE))
 
 
 def zookeeper(file: str) -> str:
@@ -69,10 +71,10 @@ def zookeeper(file: str) -> str:
         for folder in folders:
             disks.enter_context(closing(FileDisk(folder, loop))).lock()
         present = [folder for folder in folders if os.path.lexists(f"{folder}/{FOLDER}")] or [config.data_dir]
-        summary = "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
+        summary = "; ".join([set_aside(folder, (FOLDER,)) for folder in present])
         if not config.create_folders:
             for folder in folders:
-                with _storage_errors(folder):
+                with storage_errors(folder):
                     os.mkdir(f"{folder}/{FOLDER}")
                     sync(folder)
         return summary
@@ -87,11 +89,11 @@ def kafka_controller(file: str | None) -> str:
         if not os.path.isdir(f"{folder}/{log}"):
             if not any(Path(folder).glob(f"set-aside-*/{log}")):
                 raise UsageError(f"{folder}: there is no history to set aside")
-            with _storage_errors(folder):
+            with storage_errors(folder):
                 os.mkdir(f"{folder}/{log}")  # An earlier run may have been interrupted before it left its mark.
         if config.broker and _has_followed(config):
             _rejoin_logs(config)
-        summary = _set_aside(folder, (log, GUARD))
+        summary = set_aside(folder, (log, GUARD))
         if not config.is_only_voter and not _awaits_import(folder, log):
             make_joiner(config, execute)
         return summary
@@ -111,10 +113,17 @@ def stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
         raise UsageError(f"{config.file}: process.roles does not include {role}")
     survey(config).require_formatted()
     switch_to_owner(config.metadata_dir)
+    with locked_kafka(config):
+        yield config
+
+
+@contextmanager
+def locked_kafka(config: ServerConfig) -> Iterator[None]:
+    """Lock a node's directories. Raises UsageError if it runs."""
     with ExitStack() as stack:
         for folder in config.directories:
             stack.callback(os.close, lock(folder))
-        yield config
+        yield
 
 
 def _awaits_import(folder: str, log: str) -> bool:
@@ -135,7 +144,7 @@ def _has_followed(config: ServerConfig) -> bool:
     contents = []
     for folder in config.log_dirs:
         if os.path.exists(path := Path(folder, METADATA_POSITION)):
-            with _storage_errors(folder):
+            with storage_errors(folder):
                 contents.append(path.read_bytes())
     positions = [*filter(None, map(unpack_position_file, contents))]
     if not positions:
@@ -157,28 +166,35 @@ def _rejoin_logs(config: ServerConfig) -> int:
     """Mark all partitions, set the broker's positions aside, and return the number of marks. Raises StorageError."""
     marked = 0
     for folder in config.log_dirs:
-        with _storage_errors(folder):
+        with storage_errors(folder):
             for path in Path(folder).iterdir():
                 if path.name != kraft_import.FOLDER and parse_folder(path.name) is not None and path.is_dir():
                     _mark(str(path), REJOINED)
                     marked += 1
     # The positions come last: until then, they keep the broker from starting with a part of the marks.
-    for folder in config.log_dirs:
-        if os.path.exists(path := Path(folder, METADATA_POSITION)):
-            with _storage_errors(folder):
-                # Apache Kafka does not start with an unknown subdirectory here.
-                os.replace(path, f"{path}.set-aside")
-                sync(folder)
+    if os.path.exists(f"{config.metadata_dir}/{kraft_import.FOLDER}/{COPY}"):
+        set_aside(f"{config.metadata_dir}/{kraft_import.FOLDER}", [COPY])
+    set_positions_aside(config.log_dirs)
     return marked
 
 
-def _set_aside(folder: str, names: Iterable[str]) -> str:
+def set_positions_aside(log_dirs: Iterable[str]) -> None:
+    """Let these locked directories forget their history of the metadata. Raises StorageError."""
+    for folder in log_dirs:
+        if os.path.exists(path := Path(folder, METADATA_POSITION)):
+            with storage_errors(folder):
+                # Apache Kafka does not start with an unknown subdirectory here.
+                os.replace(path, f"{path}.set-aside")
+                sync(folder)
+
+
+def set_aside(folder: str, names: Iterable[str]) -> str:
     """Move these entries of ``folder`` into a new subdirectory, in order. Raises UsageError or StorageError."""
     present = [name for name in names if os.path.lexists(f"{folder}/{name}")]
     if not present:
         raise UsageError(f"{folder}: there is no history to set aside")
     target = next(path for number in count(1) if not os.path.lexists(path := f"{folder}/set-aside-{number}"))
-    with _storage_errors(folder):
+    with storage_errors(folder):
         os.mkdir(target)
         for name in present:
             os.rename(f"{folder}/{name}", f"{target}/{name}")
@@ -193,7 +209,8 @@ def _mark(folder: str, name: str) -> None:
 
 
 @contextmanager
-def _storage_errors(folder: str) -> Iterator[None]:
+def storage_errors(folder: str) -> Iterator[None]:
+    """Turn an OSError into a StorageError that names ``folder``."""
     try:
         yield
     except OSError as error:

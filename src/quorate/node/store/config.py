@@ -85,7 +85,7 @@ class KvConfig(NamedTuple):
     directory: str = ""
     """The id of the data directory. This field and the following ones do not come from the file."""
     joining: bool = False
-    """Whether the member is a joiner, in a directory that is not formatted: that of a Consul server."""
+    """Whether the member is a joiner, which never begins a cluster."""
     moved: bool = False
     """Whether the addresses in ``members`` have priority over those in the log."""
     rejoin: str = ""

@@ -46,6 +46,8 @@ class Identity(NamedTuple):
     """True once the directory has held a committed entry."""
     moved: bool = False
     """True from ``quorate member move`` until the log has all new addresses. The listed ones come first meanwhile."""
+    founder: bool = False
+    """True from ``--new-cluster`` or a restore until the member has run with a committed entry."""
 
     def pack(self) -> bytes:
         text = json.dumps(self._asdict()).encode()
@@ -109,15 +111,14 @@ def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:
     if joins:
         require_others(config)
     listed = member_list(config.members)
-    identity = Identity(config.sid, config.cluster, secrets.token_hex(16), config.accept_quorum, listed, restored)
+    identity = Identity(
+        config.sid, config.cluster, secrets.token_hex(16), config.accept_quorum, listed, restored, founder=not joins
+    )
     with _usable(config):
         for missing in [path for path in (*reversed(folder.parents), folder) if not path.exists()]:
             missing.mkdir(0o700 if missing == folder else 0o777, exist_ok=True)
             atomic_write.sync_rename(str(missing))
-        if joins:
-            (folder / JOINING).touch(0o600)
-        else:
-            (folder / JOINING).unlink(missing_ok=True)
+        (folder / JOINING).unlink(missing_ok=True)
         atomic_write.sync_rename(str(folder / JOINING))
     _write(config, identity)
 
@@ -219,7 +220,6 @@ def check_owner(config: KvConfig) -> Identity:
                 f" right volume. {give_up}. To change it for the whole cluster, {restore_advice(config)}",
                 config.file,
             )
-    # Without this, founders whose files were deleted would begin a second cluster.
     if identity.has_log and not has_data(config):
         raise CorruptionError(folder, 0, f"the log is missing. To fetch it again, run {command(config, 'rejoin kv')}")
     return identity

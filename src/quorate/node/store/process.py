@@ -159,6 +159,7 @@ class KvProcess:
         self._warning = ""
         member = config._replace(
             directory=identity.directory,
+            joining=not identity.founder,
             moved=identity.moved,
             rejoin=directory.command(config, "rejoin kv").strip("`"),
             add=f"Stop it, or run {directory.add_command(config, str(config.sid))}",
@@ -201,7 +202,7 @@ class KvProcess:
             return
         current = directory.member_list(map(host.settings.resolve, chosen))
         moved = self._identity.moved and current != directory.member_list(chosen)
-        identity = self._identity._replace(has_log=True, moved=moved)
+        identity = self._identity._replace(has_log=True, moved=moved, founder=False)
         if host.ready:
             listed = directory.member_list(self._config.members)
             if listed == current:

@@ -9,7 +9,7 @@ from tests.unit.kafka.client_requests import create
 
 from quorate.kafka.controller import metadata_fetch
 from quorate.kafka.metadata import snapshot
-from quorate.kafka.metadata.position import SIZE
+from quorate.kafka.metadata.update import MetadataUpdate
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.member import ControllerMember
 
@@ -38,7 +38,7 @@ class Bench:
     def topics(self, response: Message | None) -> list[str]:
         assert response is not None
         (row,) = response["topics"][0]["partitions"]
-        image = snapshot.restore(row["unaligned_records"][SIZE:], "cluster")
+        image = snapshot.restore(MetadataUpdate.unpack(row["unaligned_records"]).body, "cluster")
         assert image.offset + 1 == row["snapshot_id"]["end_offset"]
         return list(image.topics)
 
