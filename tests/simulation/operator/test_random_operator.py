@@ -20,7 +20,11 @@ SEQUENCES = [
     ("store", "shrink 1; restore 3; readdress 3; repair"),
     ("store", "readdress 3; repair; restore 1; repair"),
     ("consul", "copy"),
+    ("roles-dynamic", "wipe 1; repair"),
     ("kafka-image", "unmount 2; start 2; repair"),
+    ("kafka-single", "omit 1 second; start 1; write; repair"),
+    ("kafka-single", "delete 1 offsets; start 1; repair; delete 1 records; start 1; repair"),
+    pytest.param("slow-kafka", "replace", marks=pytest.mark.soak),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""

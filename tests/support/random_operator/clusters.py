@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 from tests.support.random_operator.consul import Consul
 from tests.support.random_operator.driver import Driver
-from tests.support.random_operator.kafka import Kafka, Quorum
+from tests.support.random_operator.kafka import Kafka, Quorum, SlowKafka
+from tests.support.random_operator.kafka_roles import KafkaRoles
 from tests.support.random_operator.store import Store
 from tests.support.random_operator.zookeeper import ZooKeeper
 
@@ -17,4 +18,8 @@ CLUSTERS: dict[str, Callable[..., Driver]] = {
     "kafka-dynamic": lambda root, system, **kind: Kafka(root, system, Quorum.DYNAMIC, **kind),
     "kafka-image": lambda root, system, **kind: Kafka(root, system, Quorum.IMAGE, **kind),
     "kafka-single": lambda root, system, **kind: Kafka(root, system, Quorum.STATIC, 1, **kind),
+    "slow-kafka": lambda root, system: SlowKafka(root, system, Quorum.IMAGE),
+    "roles-static": lambda root, system: KafkaRoles(root, system, Quorum.STATIC),
+    "roles-dynamic": lambda root, system: KafkaRoles(root, system, Quorum.DYNAMIC),
+    "roles-image": lambda root, system: KafkaRoles(root, system, Quorum.IMAGE),
 }

@@ -20,6 +20,12 @@ class Driver(ABC):
     """The names of each member's volumes."""
     unsupported: frozenset[str] = frozenset()
     """The kinds of steps that the service does not have."""
+    optional_volumes: tuple[str, ...] = ()
+    """The volumes that a member's file can omit."""
+    deletable: tuple[str, ...] = ()
+    """The kinds of files for :meth:`delete_oldest`."""
+    reports_losses = False
+    """Whether the status stays red after the last copy of a record is destroyed, until :meth:`accept_losses`."""
     moves_without_a_command = False
     """Whether a member on new addresses contacts the stored ones of the others."""
     lost_quorum = r"quorate restore"
@@ -28,6 +34,8 @@ class Driver(ABC):
     def __init__(self, root: Path, size: int = 3) -> None:
         self.root = root
         self.members = list(range(1, size + 1))
+        self.omitted: set[tuple[int, str]] = set()
+        """The members and volumes that :meth:`configure` leaves out."""
 
     def machine(self, node: int) -> Path:
         """Return the folder that has the member's mount points, and nothing else."""
@@ -38,6 +46,13 @@ class Driver(ABC):
 
     def empty_members_vote(self, count: int) -> bool:
         """Return whether so many members with empty volumes take part in a quorum, as those of the original do."""
+        return False
+
+    def may_lack_a_quorum(self, mistaken: Collection[int]) -> bool:
+        """Return whether :meth:`recover` may be needed after these members have had the wrong volumes."""
+        return 2 * len(mistaken) >= len(self.members)
+
+    def may_change_role(self, node: int) -> bool:
         return False
 
     # ---- The cluster
@@ -98,7 +113,23 @@ class Driver(ABC):
     def read(self, node: int, items: Collection[str]) -> dict[str, bool]:
         """Read through a member. Return whether each item exists, and leave out those without a response."""
 
+    def serves_a_new_client(self) -> bool:
+        """Return whether a new client can do its work, apart from :meth:`read`."""
+        return True
+
     # ---- What the operator does
+
+    def accept_losses(self) -> bool:
+        """Follow the messages about records that are lost, duplicated or set aside. Return whether there were any."""
+        return False
+
+    def delete_oldest(self, node: int, kind: str) -> None:
+        """Delete a stopped member's oldest files of this kind."""
+        raise AssertionError("this service has no files to delete")
+
+    def start_replaced(self, node: int) -> None:
+        """Start a member on empty volumes, and wait only for its readiness probe. It needs ``reports_losses``."""
+        raise AssertionError("this service has no rolling replacement")
 
     @abstractmethod
     def run(self, command: str) -> bool:
@@ -115,6 +146,10 @@ class Driver(ABC):
     @abstractmethod
     def shrink(self, node: int) -> None:
         """Remove a member from a green cluster as the documentation says, and stop it."""
+
+    def change_role(self, node: int) -> None:
+        """Give a stopped member its other role in the next :meth:`configure`."""
+        raise AssertionError("the members of this service have only one role")
 
     def rebalance(self) -> None:
         """Give the members that an edit has added their replicas, if the service does not do that by itself."""

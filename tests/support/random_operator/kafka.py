@@ -6,6 +6,7 @@ Each write is a topic, a record that all brokers replicate, and a record on each
 import base64
 import contextlib
 import enum
+import re
 import socket
 import time
 from collections.abc import Collection
@@ -19,15 +20,18 @@ from tests.support.random_operator.servers import ATTEMPT_S, HOST, Servers
 from tests.support.random_operator.system import System
 
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
-from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol.batches import Record, batches, build
 
 _REPLICATED, _SINGLE = "replicated", "unreplicated"
 """The topics with the records. The second has one partition for each of the first members."""
+_OFFSETS = "__consumer_offsets"
+_DUPLICATES = re.compile(r"(\S+) \(offsets \d+ to (\d+)\) and (\S+) \(offsets \d+ to (\d+)\)")
 _LINK_BYTES_PER_S = 1 << 17
 _SETTINGS = (
-    "process.roles=broker,controller",
     "controller.listener.names=CONTROLLER",
     "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+    "group.initial.rebalance.delay.ms=0",
+    "replica.fetch.max.bytes=16384",
     "auto.create.topics.enable=false",
     "metadata.log.max.record.bytes.between.snapshots=4096",
     "log.index.size.max.bytes=4096",
@@ -55,6 +59,14 @@ class Kafka(Servers):
         super().__init__(root, system, size)
         self._quorum, self._apache, self._first_size = quorum, apache, size
         self.unsupported = frozenset(("grow", "shrink") if apache and quorum is not Quorum.DYNAMIC else ())
+        self._groups = 0
+        if not apache:
+            self.optional_volumes, self.deletable, self.reports_losses = ("second",), ("offsets", "records"), True
+
+    @property
+    def controllers(self) -> list[int]:
+        """The members that the files list as controllers."""
+        return self.members
 
     def empty_members_vote(self, count: int) -> bool:
         return self._quorum is Quorum.IMAGE and 2 * count > len(self.members)
@@ -67,15 +79,26 @@ class Kafka(Servers):
     def _controller(self, node: int) -> str:
         return self.slow_address(node, "controller", _LINK_BYTES_PER_S)
 
+    def _advertised(self, node: int) -> str:
+        return self.address(node)
+
     def write_file(self, node: int) -> None:
-        lines = [*_SETTINGS, f"node.id={node}", f"log.dirs={','.join(str(self.volume(node, v)) for v in self.volumes)}"]
-        lines.append(f"listeners=PLAINTEXT://{self.address(node)},CONTROLLER://{self.address(node, 'controller')}")
-        lines.append(f"advertised.listeners=PLAINTEXT://{self.address(node)},CONTROLLER://{self._controller(node)}")
+        folders = [str(self.volume(node, name)) for name in self.volumes if (node, name) not in self.omitted]
+        lines = [*_SETTINGS, f"node.id={node}", f"log.dirs={','.join(folders)}"]
+        roles, bound = "broker", f"PLAINTEXT://{self.address(node)}"
+        advertised = f"PLAINTEXT://{self._advertised(node)}"
+        if node in self.controllers:
+            roles += ",controller"
+            bound += f",CONTROLLER://{self.address(node, 'controller')}"
+            advertised += f",CONTROLLER://{self._controller(node)}"
+        lines += [f"process.roles={roles}", f"listeners={bound}", f"advertised.listeners={advertised}"]
+        lines.append(f"offsets.topic.replication.factor={min(self._first_size, 2)}")
         if self._quorum is Quorum.DYNAMIC:
-            lines.append(f"controller.quorum.bootstrap.servers={','.join(map(self._controller, self.members))}")
-            lines.append("controller.quorum.auto.join.enable=true")
+            lines.append(f"controller.quorum.bootstrap.servers={','.join(map(self._controller, self.controllers))}")
+            lines += ["controller.quorum.auto.join.enable=true"] * (node in self.controllers)
         else:
-            lines.append(f"controller.quorum.voters={','.join(f'{n}@{self._controller(n)}' for n in self.members)}")
+            voters = ",".join(f"{voter}@{self._controller(voter)}" for voter in self.controllers)
+            lines.append(f"controller.quorum.voters={voters}")
         self.file(node).write_text("\n".join([*lines, ""]))
 
     def translate(self, command: list[str]) -> list[str]:
@@ -109,14 +132,18 @@ class Kafka(Servers):
     def found(self) -> None:
         self.configure()
         ids = {node: base64.urlsafe_b64encode(b"directory id %03d" % node).decode()[:22] for node in self.members}
-        voters = ",".join(f"{node}@{self._controller(node)}:{ids[node]}" for node in self.members)
+        voters = ",".join(f"{node}@{self._controller(node)}:{ids[node]}" for node in self.controllers)
         options = ["--initial-controllers", voters] * (self._quorum is Quorum.DYNAMIC)
         for node in self.members:
-            self.execute(*self.translate(self._format(node, *options)))
+            self.execute(*self.translate(self._format(node, *options * (node in self.controllers))))
             self.launch(node)
         self.must(self.green, "the new cluster is green")
         self.must(lambda: self._create(_REPLICATED, [self.members], min(2, len(self.members))), _REPLICATED)
         self.must(lambda: self._create(_SINGLE, [[node] for node in self.members]), _SINGLE)
+        self.must(lambda: self._create(_OFFSETS, [self.members]), _OFFSETS)
+        for _ in range(3):
+            self.must(self.serves_a_new_client, "a group has committed")
+            time.sleep(0.01)
         # Enough metadata for a snapshot.
         self.must(lambda: self._create("ballast", [self.members[:1]], padding=8192), "the ballast")
 
@@ -147,6 +174,10 @@ class Kafka(Servers):
 
     def _create(self, name: str, replicas: list[list[int]], min_isr: int = 1, padding: int = 0) -> bool:
         configs = [{"name": "min.insync.replicas", "value": str(min_isr)}]
+        if name == _OFFSETS:
+            # Each commit gets a segment, which stays.
+            more = {"cleanup.policy": "compact", "segment.ms": "1", "min.compaction.lag.ms": "86400000"}
+            configs += [{"name": key, "value": value} for key, value in more.items()]
         if padding:
             configs.append(
                 {"name": "leader.replication.throttled.replicas", "value": ",".join(["0:9"] * (padding // 4))}
@@ -173,15 +204,36 @@ class Kafka(Servers):
         if not offsets or offsets["topics"][0]["partitions"][0]["error_code"]:
             return None
         end, keys = offsets["topics"][0]["partitions"][0]["offset"], list[str]()
-        while len(keys) < end:
-            rows = [{"partition": index, "fetch_offset": len(keys), "partition_max_bytes": 1 << 20}]
+        offset = 0
+        while offset < end:
+            rows = [{"partition": index, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]
             response = self._request(
                 leader, Api.FETCH, 11, replica_id=-1, topics=[{"topic": topic, "partitions": rows}]
             )
             if not response or not (data := response["responses"][0]["partitions"][0]["records"]):
                 return None
             keys += [bytes(record.key or b"").decode() for record in all_records(bytes(data))]
+            offset = max(batch.next_offset for _, batch in batches(data))
         return set(keys)
+
+    def serves_a_new_client(self) -> bool:
+        """Write to every partition with records, commit an offset, and join a group."""
+        node, topics = self._any_broker()
+        rows = [(topic, row) for topic in (_REPLICATED, _SINGLE) for row in topics.get(topic, ())]
+        if not rows or not all(row["leader_id"] >= 0 and self._produce(topic, row, "trial") for topic, row in rows):
+            return False
+        self._groups += 1
+        group = f"group {self._groups}"
+        if (node := self._request(node, Api.FIND_COORDINATOR, 2, key=group).get("node_id", -1)) < 0:
+            return False
+        offsets = [{"name": _REPLICATED, "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
+        committed = self._request(node, Api.OFFSET_COMMIT, 5, group_id=group, topics=offsets)
+        if not committed or committed["topics"][0]["partitions"][0]["error_code"]:
+            return False
+        member: Message = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000, "protocol_type": "trial"}
+        protocols = [{"name": "trial", "metadata": b""}]
+        joined = self._request(node, Api.JOIN_GROUP, 3, group_id=group, member_id="", protocols=protocols, **member)
+        return joined.get("error_code") == 0
 
     def _single(self, number: int, partition: int) -> str:
         return f"single-{number:03}{partition}"
@@ -218,6 +270,51 @@ class Kafka(Servers):
 
         return super().green() and all(map(is_in_sync, self.members))
 
+    # ---- Losses
+
+    def delete_oldest(self, node: int, kind: str) -> None:
+        """Delete the oldest of several segments of the offsets, or the only one of the unreplicated records."""
+        for folder in self.machine(node).glob(f"*/{_OFFSETS if kind == 'offsets' else _SINGLE}-?"):
+            segments = sorted(path for path in folder.glob("*.log") if path.stat().st_size)
+            if len(segments) > (kind == "offsets"):
+                segments[0].unlink()
+
+    def _is_ready(self, *nodes: int) -> bool:
+        probe = ["quorate", "status", "--members-only", "--timeout", "1", *map(self.address, nodes)]
+        return all(map(self.running, nodes)) and self.system.run(probe).returncode == 0
+
+    def start_replaced(self, node: int) -> None:
+        if self._quorum is not Quorum.IMAGE:
+            self.execute("quorate", "format", "kafka", self.file(node), "--join", "--cluster-id", CLUSTER_ID)
+        self.start(node)
+        self.must(lambda: self._is_ready(node), f"member {node} is ready")
+
+    def _move_away(self, path: Path) -> None:
+        """Keep a file or folder on its volume, where the broker does not look."""
+        node, volume, *_ = path.relative_to(self.root).parts
+        folder = self.volume(int(node), volume) / "examined"
+        folder.mkdir(exist_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            path.rename(folder / str(len([*folder.iterdir()])))
+
+    def accept_losses(self) -> bool:
+        if self._apache:
+            return False
+        for node in self.members:
+            for first, first_end, second, second_end in _DUPLICATES.findall(self.output(node)):
+                self._move_away(Path(first if int(first_end) < int(second_end) else second))
+        if not self._is_ready(*self.members):
+            return False
+        done = self.system.run(["quorate", "status", "--timeout", "1", *map(self.address, self.members)])
+        text = " ".join((done.stdout + done.stderr).split())
+        if election := re.search(r"`(kafka-leader-election [^`]+)`", text):
+            self.run(election[1].replace("HOST:PORT", self.address(self.members[0])))
+        folders = re.findall(r"\*\.damaged in (\S+),", text)
+        for folder in map(Path, folders):
+            for path in sorted([*folder.glob("*-stray"), *folder.glob("*/*.damaged")]):
+                self._move_away(path)
+        return bool(election or folders)
+
     # ---- Membership
 
     def rebalance(self) -> None:
@@ -229,7 +326,7 @@ class Kafka(Servers):
             for name, partitions in topics.items():
                 for row in partitions:
                     kept = [replica for replica in row["replica_nodes"] if replica in self.members]
-                    wanted = self.members if name == _REPLICATED else kept or self.members[:1]
+                    wanted = self.members if name in (_REPLICATED, _OFFSETS) else kept or self.members[:1]
                     if set(wanted) != set(row["replica_nodes"]):
                         move = {"partition_index": row["partition_index"], "replicas": wanted}
                         moves.append({"name": name, "partitions": [move]})
@@ -286,3 +383,17 @@ class Kafka(Servers):
         self.stop(node)
         self.must(is_unregistered, "the broker is unregistered")
         self.configure()
+
+
+class SlowKafka(Kafka):
+    """Brokers that need 20 s to copy the replicated topic, which is longer than a restart takes."""
+
+    def _advertised(self, node: int) -> str:
+        return self.slow_address(node, "client", 30_000)
+
+    def found(self) -> None:
+        super().found()
+        for _ in range(60):
+            self.must(
+                lambda: self._produce(_REPLICATED, self._any_broker()[1][_REPLICATED][0], "x" * 10_000), "ballast"
+            )

@@ -67,6 +67,8 @@ class Operator:
         """The items that must be served."""
         self._written: set[str] = set()
         """All items that were acknowledged, also the exempt ones."""
+        self._destroyed: set[str] = set()
+        """The items whose last copy is gone, until the operator has accepted a loss."""
         self._writes = 0
         self._foreign: set[str] = set()
         """The items that a copy of the cluster has acknowledged."""
@@ -127,12 +129,19 @@ class Operator:
                 # Exemption: the operator leaves one member's data alone.
                 if set(members) - self._damaged - {node}:
                     steps += [Step("wipe", node, name) for name in names]
+                    steps += [Step("delete", node, kind) for kind in self.driver.deletable]
                     kinds += ["restore"] * (node in self.volumes.backed_up)
+                elif len(members) == 1:
+                    steps += [Step("delete", node, kind) for kind in self.driver.deletable]
+                steps += [Step("omit", node, name) for name in self.driver.optional_volumes]
+            kinds += ["role"] * self.driver.may_change_role(node)
             steps += [Step(kind, node) for kind in (*kinds, "readdress")]
         # Exemption: the copy of a member that is down looks like that member after a move.
         if self._is_sound() or not self.driver.moves_without_a_command:
             steps += [Step("copy")] * (self.volumes.backed_up >= set(members))
         if self._is_sound():
+            survives = not any(self.driver.may_lack_a_quorum([node]) for node in members)
+            steps += [Step("replace")] * (self.driver.reports_losses and survives)
             steps += [Step("shrink", node) for node in members if len(members) > 1]
             steps += [Step("grow")] * (len(members) < MEMBERS_MAX) + [Step("edit")] * (len(members) + 2 <= MEMBERS_MAX)
         return [step for step in steps if step.kind not in self.driver.unsupported]
@@ -171,12 +180,11 @@ class Operator:
         assert not erased or not erased - self.volumes.all_items(), f"no file has {sorted(erased)} any more"
         visible = set().union(*map(self.volumes.mounted_items, self.driver.members))
         expected = set(self.acknowledged)
-        # Exemption: a mount point that is formatted automatically looks like a new disk.
-        if self.driver.empty_members_vote(len(self.driver.members)):
-            expected -= {item for item in expected - visible if item.startswith("single")}
         if self.driver.green():
             # Exemption: no member can miss an item that is only on volumes that are not mounted.
             self._check_served(expected & visible if self._forked else expected)
+            if not self._forked:
+                self._check_new_client()
         # Exemption: a quorum that has forgotten an item serves without it, until a member that has it returns.
         elif not self._forked:
             for node in filter(self.driver.running, self.driver.members):
@@ -195,6 +203,21 @@ class Operator:
             return all(self._read(node, items) == items for node in self.driver.members) or not self.driver.green()
 
         assert self.driver.wait(is_served), "the status is green, but not all items are served"
+
+    def _check_new_client(self) -> None:
+        driver = self.driver
+        works = driver.wait(lambda: driver.serves_a_new_client() or not driver.green())
+        assert works, "the status is green, but a new client cannot write or join a group"
+        if driver.reports_losses:
+            assert not self._destroyed, (
+                f"the status is green, but the loss of {sorted(self._destroyed)} is not accepted"
+            )
+
+    def _give_up_singles(self) -> None:
+        """Note the items with one replica that the operator has just destroyed."""
+        gone = {item for item in self.acknowledged - self.volumes.all_items() if item.startswith("single")}
+        self._destroyed |= gone
+        self.acknowledged -= gone
 
     def _after_damage(self, node: int, existed: set[str]) -> None:
         self._damaged.add(node)
@@ -245,8 +268,34 @@ class Operator:
         self.kill(node)
         existed = self.volumes.all_items()
         self.volumes.wipe(node, *names)
+        self._give_up_singles()
         self._empty.add(node)
         self._after_damage(node, existed)
+
+    def delete(self, node: int, kind: str) -> None:
+        """Stop a member, and delete its oldest files, as a cleaner of old files does."""
+        self.stop(node)
+        self.driver.delete_oldest(node, kind)
+        self._give_up_singles()
+        self._damaged.add(node)
+
+    def omit(self, node: int, name: str) -> None:
+        """Stop a member, and leave a volume out of its file until the next repair."""
+        self.stop(node)
+        self.driver.omitted.add((node, name))
+        self.driver.configure()
+        self._damaged.add(node)
+
+    def replace(self) -> None:
+        """Give each member new volumes as soon as the previous one is ready, as Kubernetes does. Then repair."""
+        for node in reversed(self.driver.members):
+            self.stop(node)
+            self.volumes.wipe(node)
+            self._give_up_singles()
+            self._damaged.add(node)
+            self._started[node] = set(self.acknowledged)
+            self.driver.start_replaced(node)
+        self.repair()
 
     def unmount(self, node: int, *names: str) -> None:
         self.kill(node)
@@ -268,6 +317,8 @@ class Operator:
         self.kill(node)
         existed = self.volumes.all_items()
         self.volumes.restore(node)
+        # Exemption: a restored member has no trace of its later records.
+        self._destroyed.clear()
         self._empty.discard(node)
         self._after_damage(node, existed)
 
@@ -315,6 +366,12 @@ class Operator:
         self.stop(node)
         self._configure(node)
 
+    def role(self, node: int) -> None:
+        """Stop a member, and add it to the controllers or remove it from them in all files."""
+        self.stop(node)
+        self.driver.change_role(node)
+        self._configure()
+
     def edit(self) -> None:
         """Add two members to all files, as a change of ``replicas`` in a Helm chart does."""
         self._added = [self._new_member(), self._new_member()]
@@ -330,12 +387,18 @@ class Operator:
         driver = self.driver
         for node in sorted({node for node, _ in self.volumes.unmounted}):
             self.mount(node)
+        if driver.omitted:
+            self._stale |= {node for node, _ in driver.omitted}
+            driver.omitted.clear()
+            driver.configure()
         for node in sorted(self._stale):
             self.stop(node)
         replicated = {item for item in self.acknowledged if not item.startswith("single")}
         held = {node: len(self.volumes.mounted_items(node) & replicated) for node in driver.members}
         self._best = max(held, key=lambda node: (held[node], node not in self._damaged))
         done = self._follow_until_green()
+        if _CONFLICT in done or _RECOVER in done:
+            self._destroyed.clear()
         if self._added:
             driver.rebalance()
             self._await_green()
@@ -360,7 +423,7 @@ class Operator:
             # A member that exits while another one starts must not be restarted before its message is read.
             for node in [node for node in driver.members if not driver.running(node)]:
                 self.start(node)
-            assert driver.wait(lambda: self._has_exited() or driver.green() or bool(self._advice(done))), (
+            assert driver.wait(lambda: self._has_exited() or self._accept_until_green() or bool(self._advice(done))), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
             if not self._has_exited():
@@ -368,8 +431,19 @@ class Operator:
                 driver.settle()
                 if driver.green():
                     return done
+            self._accept_losses()
             done.extend(self._follow(self._advice(done), again=_CONFLICT in done))
         raise AssertionError(f"the remedies do not help: {done}")
+
+    def _accept_losses(self) -> None:
+        if self._damaged and self.driver.accept_losses():
+            self._destroyed.clear()
+
+    def _accept_until_green(self) -> bool:
+        if self.driver.green():
+            return True
+        self._accept_losses()
+        return False
 
     def _has_exited(self) -> bool:
         return not all(map(self.driver.running, self.driver.members))
@@ -378,7 +452,7 @@ class Operator:
         """Return the remedy in each member's messages that fits what the operator has done."""
         advice = {}
         mistaken = self._damaged | self._forked
-        may_recover = 2 * len(mistaken) >= len(self.driver.members) and _RECOVER not in done
+        may_recover = self.driver.may_lack_a_quorum(mistaken) and _RECOVER not in done
         for node in self.driver.members:
             text = self.driver.messages(node)
             if may_recover and re.search(self.driver.lost_quorum, text):

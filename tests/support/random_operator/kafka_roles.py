@@ -1,0 +1,53 @@
+"""The random operator's driver for three Kafka brokers, of which only some are controllers too."""
+
+from collections.abc import Collection
+from pathlib import Path
+from tempfile import mkdtemp
+
+from tests.support.random_operator.kafka import Kafka, Quorum
+from tests.support.random_operator.system import System
+from tests.support.random_operator.volumes import items_in
+
+_METADATA = "__cluster_metadata-0"
+
+
+class KafkaRoles(Kafka):
+    """At first, member 1 is the only controller. The operator never gives up a history, because a broker has it."""
+
+    first_port = "client"
+    lost_quorum = r"quorate restore kafka-controller|for good"
+
+    def __init__(self, root: Path, system: System, quorum: Quorum) -> None:
+        super().__init__(root, system, quorum)
+        # The operator's rules for these steps assume that every member votes.
+        self.unsupported |= {"restore", "unmount", "copy", "grow", "shrink", "edit", "readdress"}
+        self._listed = {1}
+        self._has_demoted = False
+
+    @property
+    def controllers(self) -> list[int]:
+        return sorted(self._listed)
+
+    def may_change_role(self, node: int) -> bool:
+        """A dynamic quorum keeps a voter until a command removes it."""
+        return node not in self._listed or (len(self._listed) > 1 and self._quorum is not Quorum.DYNAMIC)
+
+    def change_role(self, node: int) -> None:
+        self._has_demoted |= node in self._listed
+        self._listed ^= {node}
+
+    def may_lack_a_quorum(self, mistaken: Collection[int]) -> bool:
+        return self._has_demoted or not self._listed.isdisjoint(mistaken)
+
+    def messages(self, node: int) -> str:
+        return super().messages(node).replace("`quorate rejoin", "")
+
+    def recover(self, survivor: int) -> None:
+        folders = [path for node in self.members for path in sorted(self.machine(node).glob(f"*/{_METADATA}"))]
+        # A wiped member has no metadata, or that of an empty cluster which its image has founded.
+        sources = [folder for folder in folders if items_in(folder)]
+        target = self.controllers[0]
+        self.execute("quorate", "restore", "kafka-controller", self.file(target), "--from", *sources)
+        for folder in folders:
+            if not folder.is_relative_to(self.machine(target)) and (folder / "quorate").exists():
+                (folder / "quorate").rename(mkdtemp(prefix="set-aside-", dir=folder))
