@@ -12,7 +12,7 @@ link() {
 
 for name in kafka-topics kafka-configs kafka-consumer-groups kafka-console-producer kafka-console-consumer \
     kafka-broker-api-versions kafka-cluster kafka-metadata-quorum kafka-storage kafka-server-start zookeeper-shell \
-    zookeeper-server-start; do
+    kafka-leader-election zookeeper-server-start; do
     link /opt/confluent/bin/$name /opt/kafka/bin/$name.sh /opt/bitnami/kafka/bin/$name.sh /kafka/bin/$name.sh
 done
 for name in zkServer zkServer-initialize zkCli; do

@@ -58,6 +58,8 @@ class Log:
         self.high_watermark = 0
         self.durable_offset = 0
         self.damaged = self.incomplete = self.rejoined = self.truncating = False
+        self.lost = False
+        self.expected_end = -1
         self.repair_offset = 0
         self.head_end = -1
         """The offset before which all segments are gone, or -1."""
@@ -66,8 +68,14 @@ class Log:
     def last_epoch(self) -> int:
         return self.epochs.latest
 
+    def caught_up(self) -> None:
+        self.lost = False
+
+    def skip_lost(self, leader_epoch: int) -> None:
+        self.expected_end = -1
+
     def accept_loss(self) -> None:
-        self.damaged = self.incomplete = False
+        self.lost = self.damaged = self.incomplete = False
 
     def missing_head_end(self) -> int:
         return self.head_end

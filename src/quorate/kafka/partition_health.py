@@ -1,9 +1,12 @@
-"""The problems of partitions that ``quorate status`` reports. It names no topic, because it needs no ACL."""
+"""The problems of partitions that ``quorate status`` reports. It names no user's topic, because it needs no ACL."""
 
 from collections.abc import Collection
 
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.config.topic_configs import TopicConfigs
+from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
 def partition_problems(image: MetadataImage, topics: TopicConfigs, node: int) -> list[str]:
@@ -28,6 +31,50 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs, node: int) ->
         (behind, f"whose replica on broker {node} is out of sync", _remedy(()) + ". Stop no other broker meanwhile"),
     )
     return [f"partitions {what}: {count}. {remedy}" for count, what, remedy in counts if count]
+
+
+def restoring_problem(replicas: ReplicaManager) -> str:
+    """Return why the broker is not ready because of its logs, or an empty string.
+
+    It waits only for leaders that serve. So it never waits for a broker that is started only once this one is ready.
+    """
+    if not replicas.opened:
+        return "it is opening its partitions. Wait for that"
+    count = sum(replica.partition.restoring for replica in replicas.all.values())
+    return f"it is copying partitions that it has lost: {count}. Stop no other broker meanwhile" if count else ""
+
+
+def log_problems(config: ServerConfig, replicas: ReplicaManager, coordinators: CoordinatorService) -> list[str]:
+    """Describe the broker's logs that are offline, damaged or set aside. Only this broker knows of them."""
+    node, problems = config.node_id, []
+    offline = [replica for replica in replicas.all.values() if replica.partition.recovering]
+    if lost := sum(replica.log.lost for replica in offline):
+        problems.append(
+            f"partitions that are offline because broker {node} has lost records: {lost}. Its log names them."
+            " Check its volumes and log.dirs, and start all brokers. If the records are gone for good, accept that with"
+            " `kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean --all-topic-partitions`"
+        )
+    if waiting := len(offline) - lost:
+        problems.append(
+            f"partitions that are offline until broker {node} has compared their replicas: {waiting}. Start all brokers"
+        )
+    if damaged := sum(replica.log.health.damage is not None for replica in replicas.all.values()):
+        problems.append(
+            f"partitions with damaged files on broker {node}: {damaged}. Its log names them. If no replica repairs"
+            f" them, restore the files, or start their leader once with `{config.command('kafka --salvage TOPIC-N')}`"
+        )
+    if names := coordinators.groups.shards.unloadable() + coordinators.transactions.shards.unloadable():
+        problems.append(
+            f"broker {node} cannot load {', '.join(names)}, so the groups or transactions there are not served."
+            " Its log has the cause"
+        )
+    for path, directory in zip(config.log_dirs, replicas.log_dirs.all, strict=True):
+        if count := directory.set_aside_count():
+            problems.append(
+                f"logs or segments that broker {node} has set aside or found missing: {count}. Its log has the cause."
+                f" Examine *-stray and */*.damaged in {path}, and then move or delete them"
+            )
+    return problems
 
 
 def _remedy(stopped: Collection[int]) -> str:

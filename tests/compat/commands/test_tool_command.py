@@ -28,6 +28,7 @@ CLASSES = {
     "kafka-console-consumer": "consumer.ConsoleConsumer",
     "kafka-broker-api-versions": "BrokerApiVersionsCommand",
     "kafka-cluster": "ClusterTool",
+    "kafka-leader-election": "LeaderElectionCommand",
     "kafka-metadata-quorum": "MetadataQuorumCommand",
 }
 ONLY_APACHE = re.compile(r"UNSUPPORTED,?$|^The consumer rebalance protocol|^\[.*\] (INFO|WARN|ERROR) |^\tat |^org\.apa")
@@ -114,6 +115,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Both]:
         "kafka-console-consumer @ --topic orders --partition 0 --timeout-ms 300",
         "kafka-broker-api-versions @",
         "kafka-cluster cluster-id @",
+        "kafka-leader-election @ --election-type unclean --all-topic-partitions",
         "kafka-metadata-quorum @ describe --status",
     ],
 )

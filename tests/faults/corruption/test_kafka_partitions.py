@@ -287,6 +287,24 @@ class Matrix:
                 path = target(self.data / f"{topic}-{partition}")
                 damage(path, self.old / path.relative_to(self.data))
 
+    def accept_losses(self) -> set[str]:
+        """Accept the loss in each cell whose only replica waits for that, and return these cells."""
+        accepted: set[int] = set()
+
+        def all_serve() -> bool:
+            # The broker that names itself as the leader has decided whether to serve.
+            (topic,) = send_request(self.damaged, "Metadata", 9, topics=[{"name": SINGLE}])["topics"]
+            if {row["leader_id"] for row in topic["partitions"]} != {self.damaged.number}:
+                return False
+            offline = [number for (_, number), offset in self.offsets([SINGLE], -2).items() if offset < 0]
+            accepted.update(offline)
+            chosen = [{"topic": SINGLE, "partitions": offline}]
+            send_request(self.damaged, "ElectLeaders", 2, election_type=1, topic_partitions=chosen, timeout_ms=30_000)
+            return not offline
+
+        wait_until(all_serve, TIMEOUT, "the losses are accepted")
+        return {cell for number, cell in enumerate(self.cells) if number in accepted}
+
     # ---- Client-side checks
 
     def offsets(self, topics: Sequence[str], timestamp: int) -> dict[Key, int]:
@@ -419,10 +437,13 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
 
     # The scrubber is off, so only reads can detect the damage.
     matrix.start(matrix.damaged, matrix.lagging)
+    accepted = matrix.accept_losses()
+    assert accepted >= {"folder: deleted", ".log, active segment: deleted"}
+    assert all(cell in SHORTENED or "active segment" in cell or "last batch" in cell for cell in accepted), accepted
     values, failed = matrix.consume([SINGLE])
     if end != "killed":
         short = [key for key in values if key[0] == SINGLE and values[key] != matrix.expected and key not in failed]
-        assert {name.partition(": ")[2] for name in matrix.describe(short)} <= set(SHORTENED), (
+        assert {name.partition(": ")[2] for name in matrix.describe(short)} <= {*SHORTENED, *accepted}, (
             "records are missing without an error"
         )
     assert re.search(r"single-\d+/0+\d\d\.log is damaged at byte \d+, offset \d+: .* checksum", matrix.damaged.log())

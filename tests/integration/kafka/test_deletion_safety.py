@@ -224,6 +224,7 @@ def test_replica_move_and_failed_log_directory(single: Cluster) -> None:
     moved = [{"path": str(second), "topics": [{"name": "orders", "partitions": [0]}]}]
     send_request(node, "AlterReplicaLogDirs", 1, dirs=moved)
     wait_until(lambda: not partition_dirs(first, "orders"), TIMEOUT, "the source of the move is deleted")
+    wait_until(lambda: partition_dirs(second, "orders") == ["orders-0"], TIMEOUT, "the copy is renamed")
     create(single, "kept", [1])
     assert (partition_dirs(first, "kept"), partition_dirs(second, "orders")) == (["kept-0"], ["orders-0"])
 
@@ -245,9 +246,12 @@ def test_replica_move_and_failed_log_directory(single: Cluster) -> None:
     second.unlink()
     away.rename(second)
     corruption.copy(second / "orders-0", first / "orders-0")
+    node.start()
+    wait_until(lambda: not node.process.alive, TIMEOUT, "the node refuses both logs")
+    assert "duplicate log directories" in node.log()
+    (first / "orders-0").rename(away)
     start(single, node)
     assert read(single, "orders") == RECORDS
-    assert sorted(partition_dirs(first, "orders") + partition_dirs(second, "orders")) == ["orders-0", "orders-0-stray"]
 
 
 def write_fails(node: Node) -> bool:

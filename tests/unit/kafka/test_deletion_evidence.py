@@ -10,6 +10,7 @@ from tests.support.matrices import sliced
 from tests.unit.kafka.client_requests import batch, create, produce
 from tests.unit.kafka.cluster_operations import (
     RECORDS,
+    accept_losses,
     alter_config,
     create_filled_topic,
     delete_topic,
@@ -284,9 +285,11 @@ def test_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: C
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("lose", "offset"), [(remove_folder, len(RECORDS)), (replace_disk, 0)])
-def test_only_replica_continues_when_its_log_is_lost(lose: Callable[[Nodes], None], offset: int) -> None:
+def test_only_replica_continues_once_its_loss_is_accepted(lose: Callable[[Nodes], None], offset: int) -> None:
     """The replica does not reuse offsets if it knows which ones it had used."""
     nodes = with_a_lost_log(lose, [2], min_isr=1)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"]
+    accept_losses(nodes)
     assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == offset
 
 

@@ -8,6 +8,7 @@ from tests.support.matrices import sliced
 from tests.unit.kafka.client_requests import batch, produce, values
 from tests.unit.kafka.cluster_operations import (
     RECORDS,
+    accept_losses,
     create_filled_topic,
     log_of,
     partition_state,
@@ -38,7 +39,9 @@ def end(nodes: Nodes, brokers: Iterable[int], *, clean: bool) -> None:
 
 @pytest.mark.slow
 @sliced(clean=[True, False], written=[6, 2, 0], unmounted=[(2, 3), (2,), (3,)], together=[False, True])
-def test_records_of_neither_copy_are_erased(clean: bool, written: int, unmounted: tuple[int], together: bool) -> None:
+def test_records_of_neither_copy_are_erased(
+    clean: bool, written: int, unmounted: tuple[int, ...], together: bool
+) -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
     end(nodes, (3, 2), clean=clean)
@@ -46,6 +49,9 @@ def test_records_of_neither_copy_are_erased(clean: bool, written: int, unmounted
     for broker in unmounted:
         nodes.mount(broker, {})
     restart(nodes, 2, 3)
+    if len(unmounted) > 1:
+        nodes.advance(10)
+        accept_losses(nodes)
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
     nodes.advance(1)
     new = [f"new {number}" for number in range(written)]

@@ -6,7 +6,7 @@ Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``.
 from quorate.kafka.controller.partition_change import Election
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import TopicImage
-from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
+from quorate.kafka.metadata.partition_state import DAMAGED, RECORDS_LOST, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 ANY_EPOCH = -1
@@ -40,7 +40,8 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Mes
     members = members or [(member, ANY_EPOCH) for member in proposal["new_isr"]]
     isr = tuple(member for member, _ in members)
     recovering = proposal["leader_recovery_state"] == 1
-    damaged = proposal["leader_recovery_state"] == DAMAGED
+    lost = proposal["leader_recovery_state"] == RECORDS_LOST
+    damaged = proposal["leader_recovery_state"] == DAMAGED or (lost and isr != (broker,))
     _check(state, broker, proposal, isr, recovering, damaged)
     for member, epoch in members:
         known = builder.image.brokers.get(member)
@@ -49,8 +50,9 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Mes
         if member not in state.isr and not known.is_online(state):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
     if damaged:
-        new = _remove_damaged(builder, topic, number, broker, isr)
+        new = _remove_damaged(builder, topic, number, broker, isr, lost)
     else:
+        recovering = recovering or lost
         new = builder.change(topic, number, state, builder.rules(topic, state), isr=isr, recovering=recovering) or state
         if new.leader != broker:
             # The change completed a reassignment that moved the leadership. The broker has to learn the new leader.
@@ -67,12 +69,12 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Mes
 
 
 def _remove_damaged(
-    builder: ResultBuilder, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...]
+    builder: ResultBuilder, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...], lost: bool
 ) -> PartitionState:
     """Remove a damaged replica from the ISR and the ELR, unless no other replica could lead then.
 
     A leader that is alone in the ISR may name its ``successor``. The leader epoch is bumped in any case, so that the
-    leader forgets the damaged replica's position.
+    leader forgets the damaged replica's position. With ``lost``, the successor is not known to be complete either.
     """
     state = topic.partitions[number]
     isr = tuple(replica for replica in state.isr if replica != broker) or successor
@@ -87,7 +89,7 @@ def _remove_damaged(
         eligible = []
     if not isr and not eligible:
         raise KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
-    recovering = state.recovering and broker != state.leader
+    recovering = lost or (state.recovering and broker != state.leader)
     new = builder.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
     assert new is not None
     return new

@@ -39,6 +39,10 @@ def _elect(builder: ResultBuilder, name: str, number: int, kind: int) -> KafkaEr
     if not 0 <= number < len(topic.partitions):
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}")
     state = topic.partitions[number]
+    if kind == UNCLEAN and state.leader >= 0 and state.recovering:
+        # The leader does not serve yet. It takes this change as the operator's acceptance of any loss.
+        builder.change(topic, number, state, builder.rules(topic, state), recovering=False)
+        return None
     if state.leader == state.replicas[0] if kind == PREFERRED else state.leader >= 0:
         return KafkaError(ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition.")
     rules = builder.rules(topic, state, Election.PREFERRED if kind == PREFERRED else Election.UNCLEAN)

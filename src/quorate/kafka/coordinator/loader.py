@@ -48,6 +48,8 @@ class CoordinatorLoader:
         self._begin = begin
         self._replay = replay
         self._loaded = loaded
+        self.has_failed = False
+        """Whether any attempt has failed."""
         self._stopped = False
         self._timer: Timer | None = None
         self._next = 0
@@ -125,5 +127,6 @@ class CoordinatorLoader:
             self._turns.add(lambda: self._replay_some(found))
 
     def _fail(self, error: Exception) -> None:
+        self.has_failed = True
         log.error("%s-%d cannot be loaded: %s", self._replica.log.topic, self._replica.log.partition, error)
         self._timer = self._env.call_at(self._env.now() + ERROR_BACKOFF, self._start)

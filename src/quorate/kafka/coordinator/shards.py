@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
+from quorate.kafka.coordinator.loader import CoordinatorLoader
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.replication.replica import PartitionReplica
@@ -19,6 +20,7 @@ class CoordinatorShard(Protocol):
     replica: PartitionReplica
     leader_epoch: int
     loaded: bool
+    loader: CoordinatorLoader
 
     def close(self) -> None:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
@@ -62,6 +64,11 @@ class CoordinatorShards(Generic[S]):
         if not shard.loaded:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         return shard
+
+    def unloadable(self) -> list[str]:
+        """Return the partitions whose load has failed, and has not succeeded since."""
+        shards = self.by_partition.values()
+        return [shard.replica.log.folder for shard in shards if shard.loader.has_failed and not shard.loaded]
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
         """Follow the metadata. Call this after the replicas have seen the change.

@@ -5,7 +5,7 @@ from functools import partial
 from logging import getLogger
 from typing import Any, Final
 
-from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync, Write
+from quorate.common.disk import Allocate, LogDisk, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
@@ -22,6 +22,7 @@ from quorate.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
     DELETE,
+    FUTURE,
     HIGH_WATERMARKS,
     METADATA_POSITION,
     RECOVERY_POINTS,
@@ -30,9 +31,11 @@ from quorate.kafka.log.file_names import (
     STRAY,
     TEMPORARY,
     TOPIC_IDS,
+    UNEXPECTED,
     folder_of,
     is_deleted,
     parse_folder,
+    parse_future,
     retired_folder,
 )
 from quorate.kafka.log.files.evidence import LogEvidence
@@ -55,6 +58,7 @@ from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.volume import Step, Steps, Task, Volume
+from quorate.kafka.protocol import ErrorCode, KafkaError
 
 log = getLogger(__name__)
 
@@ -142,6 +146,11 @@ class LogDirectory:
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
         """The logs that were deleted or set aside and are not renamed yet, with their new directory names."""
+        self.retiring: list[tuple[str, int]] = []
+        """The partitions whose logs were removed, but would still be found here after a power failure."""
+        self.promoted: dict[tuple[str, int], PartitionLog] = {}
+        """The copies that ``promote`` is renaming. They are not in ``logs`` meanwhile."""
+        self._promotions: dict[tuple[str, int], Task] = {}
         self._outdated = False
         """Whether the checkpoints still list logs that ``forget_missing`` has dropped."""
         self._coalesced: set[Callable[[], None]] = set()
@@ -221,16 +230,19 @@ class LogDirectory:
             if len(names) > LOGS_PER_TURN:
                 yield volume.pause
         recovery_points, starts, high_watermarks, cleaned, self._topic_ids = checkpoints
-        present = set(map(parse_folder, names))
+        # A log takes precedence over a copy in the same directory.
+        present = {key: name for parse in (parse_future, parse_folder) for name in names if (key := parse(name))}
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
         lowered = False
         for name in names:
-            key = parse_folder(name)
+            key = parse_folder(name) or parse_future(name)
             if is_deleted(name):
                 volume.run(volume.discard_later([name], 0))
             elif name.endswith(STRAY):
                 log.info("%s was set aside earlier; remove the folder when its records are not needed", name)
-            elif key is not None and key[0] != _METADATA_TOPIC:
+                if disk.exists(f"{name}/{UNEXPECTED}"):
+                    volume.set_aside.add(name)
+            elif key is not None and present[key] == name and key[0] != _METADATA_TOPIC:
                 known = CheckpointedState(
                     epoch is not None and key in recovery_points,
                     recovery_points.get(key, 0),
@@ -238,7 +250,7 @@ class LogDirectory:
                     high_watermarks.get(key, 0),
                     cleaned.get(key, -1),
                 )
-                loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known)
+                loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known, name)
                 loaded.health.rejoined = disk.exists(f"{name}/{REJOINED}")
                 if name in self._salvage:
                     yield from salvage(loaded)
@@ -274,6 +286,8 @@ class LogDirectory:
         if volume.error is not None:
             done(StorageError(str(volume.error)))
             return
+        for promotion in self._promotions.values():
+            promotion.stop()
         self._delete()
         self.sync_position()
         try:
@@ -304,21 +318,65 @@ class LogDirectory:
 
     # ---- logs
 
-    def create(self, topic: str, partition: int, topic_id: bytes) -> PartitionLog:
-        """Create a log, which can be used at once. Raises KafkaError."""
+    def create(self, topic: str, partition: int, topic_id: bytes, *, future: bool = False) -> PartitionLog:
+        """Create a log, or with ``future`` the copy for a move, which can be used at once. Raises KafkaError."""
         volume = self._volume
         if volume.error is not None:
             raise volume.failure()
+        folder = folder_of(topic, partition)
+        if future:
+            folder = retired_folder(folder, self._env.random.randbytes(16).hex(), FUTURE)
+            if parse_future(folder) != (topic, partition):
+                raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, "the topic's name is too long for a move")
         self.sync_position()
         self._delete()
         settings = self._settings(topic)
-        segment = LogSegment(folder_of(topic, partition), 0, settings.index_interval_bytes)
+        segment = LogSegment(folder, 0, settings.index_interval_bytes)
         empty = LoadedLog([segment], [], LeaderEpochCache(), ProducerStateManager(), LogEvidence(Manifest()))
         created = PartitionLog(volume, topic, partition, topic_id, settings, empty)
         created.create(pack_topic_id(topic_id))
         self.logs[topic, partition] = created
         self.confirm_topic_id(created)
         return created
+
+    def promote(self, copy: PartitionLog, done: Callable[[], None]) -> None:
+        """Close a move's copy, and open it under the partition's own name. ``done`` is also called after a failure."""
+        if self._active:
+            self._promotions[copy.topic, copy.partition] = self._volume.run(self._promote(copy, done))
+        elif self._opened:
+            done()
+
+    def _promote(self, copy: PartitionLog, done: Callable[[], None]) -> Steps:
+        volume, key = self._volume, (copy.topic, copy.partition)
+        folder = folder_of(*key)
+        self.promoted[key] = self.logs.pop(key)
+        self.missing[key] = copy.high_watermark
+        try:
+            yield from copy.close()
+            copy.retire()
+            yield volume.submit(Rename(copy.folder, folder), Sync(""), AWAIT_SYNCS)
+            known = CheckpointedState(
+                True, copy.recovery_point.offset, copy.start_offset, copy.high_watermark, copy.evidence.cleaned_offset
+            )
+            self.logs[key] = yield from load(volume, *key, copy.settings, known, folder)
+            del self.missing[key]
+        except StorageError as error:
+            volume.fail(error)
+        del self.promoted[key]
+        self._promotions.pop(key, None)
+        done()
+
+    def when_removed(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when the removals of logs so far are durable, or the directory has failed."""
+        self._delete()
+        self._volume.enqueue([], lambda error: done())
+
+    def set_aside_count(self) -> int:
+        """Return the number of paths in ``Volume.set_aside`` that the operator has not removed yet."""
+        try:
+            return 0 if self.offline else sum(map(self._volume.disk.exists, self._volume.set_aside))
+        except StorageError:
+            return len(self._volume.set_aside)
 
     def confirm_topic_id(self, partition: PartitionLog) -> None:
         """Record that the metadata has this log's topic id. The checkpoint outlives the partition's directory."""
@@ -334,10 +392,16 @@ class LogDirectory:
         """Remove the log at once, and delete its files after ``file.delete.delay.ms``."""
         self._retire(partition, DELETE)
 
-    def set_aside(self, partition: PartitionLog, reason: str) -> None:
-        """Remove the log at once, but keep its directory under the name ``TOPIC-N.ID-stray``, as Kafka does."""
+    def set_aside(self, partition: PartitionLog, reason: str, *, expected: bool = False) -> None:
+        """Remove the log at once, but keep its directory under the name ``TOPIC-N.ID-stray``, as Kafka does.
+
+        ``expected`` says that ordinary operation explains this, so that the operator need not look at the records.
+        """
         name = self._retire(partition, STRAY)
         if name and not self.offline:
+            if not expected and partition.segments.size:
+                self._volume.set_aside.add(name)
+                self._volume.enqueue([Allocate(f"{partition.folder}/{UNEXPECTED}", 0)], self._volume.check)
             if partition.high_watermark > 0:
                 self.missing[partition.topic, partition.partition] = partition.high_watermark
             log.warning(
@@ -361,7 +425,8 @@ class LogDirectory:
         self._packed_topic_ids = None
         partition.retire()
         self._coalesce(self._delete)
-        name = retired_folder(partition.folder, self._env.random.randbytes(16).hex(), ending)
+        self.retiring.append(key)
+        name = retired_folder(folder_of(*key), self._env.random.randbytes(16).hex(), ending)
         self._deleted.append((partition, name))
         return name
 
@@ -380,7 +445,12 @@ class LogDirectory:
             operations.append(Rename(partition.folder, name))
             if name.endswith(DELETE):
                 volume.run(volume.discard_later([name], partition.settings.file_delete_delay_ms))
-        volume.enqueue(operations, volume.check)
+
+        def renamed(error: StorageError | None) -> None:
+            del self.retiring[: len(deleted)]
+            volume.check(error)
+
+        volume.enqueue([*operations, Sync(""), AWAIT_SYNCS], renamed)
 
     # ---- checkpoints
 

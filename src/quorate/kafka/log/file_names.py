@@ -32,6 +32,12 @@ gap.
 """
 REJOINED: Final = "quorate-rejoined"
 """The empty file with which ``quorate rejoin`` marks a log that was written under another history of the metadata."""
+UNEXPECTED: Final = "quorate-unexpected"
+"""The empty file in a stray directory whose records no deletion or reassignment explains."""
+DAMAGED: Final = ".damaged"
+"""The suffix of records that are set aside."""
+TAIL: Final = ".tail" + DAMAGED
+"""The same for the end of a log that a crash or a failover explains. It was not synced, or not known as committed."""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
@@ -47,6 +53,9 @@ DELETE: Final = "-delete"
 """The suffix of a partition directory that awaits deletion."""
 STRAY: Final = "-stray"
 """The suffix of a partition directory that is set aside. Only the operator deletes it."""
+FUTURE: Final = "-future"
+"""The suffix of the copy that a move between log directories writes."""
+_FUTURE_FOLDER: Final = re.compile(rf"(.+)\.[0-9a-f]{{32}}{FUTURE}")
 _DELETED_FOLDER: Final = re.compile(rf".+-\d+\.[0-9a-f]{{32}}{DELETE}")
 
 
@@ -55,7 +64,7 @@ def folder_of(topic: str, partition: int) -> str:
 
 
 def retired_folder(folder: str, unique: str, ending: str) -> str:
-    """Return the name for a deleted or stray directory. The topic (up to 249 characters) is cut to fit into 255."""
+    """Return the name for a deleted, stray or future directory. The topic is cut to fit into 255 characters."""
     topic, _, partition = folder.rpartition("-")
     suffix = f"-{partition}.{unique}{ending}"
     return f"{topic[: 255 - len(suffix)]}{suffix}"
@@ -73,13 +82,14 @@ def parse_folder(folder: str) -> tuple[str, int] | None:
     return topic, int(partition)
 
 
+def parse_future(folder: str) -> tuple[str, int] | None:
+    """Return the topic and partition in the name of a move's copy, or None for any other name."""
+    match = _FUTURE_FOLDER.fullmatch(folder)
+    return parse_folder(match[1]) if match else None
+
+
 def path_of(folder: str, base: int, suffix: str) -> str:
     return f"{folder}/{base:020d}{suffix}"
-
-
-def damaged_path(path: str, now_ms: int) -> str:
-    """Return the name under which a segment file, or a part of it, is set aside."""
-    return f"{path}.{now_ms}.damaged"
 
 
 def base_of(name: str) -> int | None:

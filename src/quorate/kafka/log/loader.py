@@ -24,6 +24,7 @@ from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import (
     ABORTED,
     CLEANED,
+    DAMAGED,
     DELETED,
     EPOCHS,
     INDEX,
@@ -33,11 +34,11 @@ from quorate.kafka.log.file_names import (
     SEGMENT_FILES,
     SNAPSHOT,
     SWAP,
+    TAIL,
     TEMPORARY,
     TIME_INDEX,
     WRITTEN_EPOCH,
     base_of,
-    folder_of,
     path_of,
 )
 from quorate.kafka.log.files.evidence import LogEvidence
@@ -74,14 +75,14 @@ class CheckpointedState(NamedTuple):
 
 
 def load(
-    volume: Volume, topic: str, partition: int, settings: LogConfig, known: CheckpointedState
+    volume: Volume, topic: str, partition: int, settings: LogConfig, known: CheckpointedState, folder: str
 ) -> Generator[Step, Any, PartitionLog]:
     """Open the log, and repair its files where a crash explains their state. Raises StorageError."""
-    folder = folder_of(topic, partition)
     names = volume.disk.list(folder)
     if any(name.endswith((CLEANED, SWAP, TEMPORARY)) for name in names):
         yield from _complete_interrupted_swaps(volume, folder, names)
         names = volume.disk.list(folder)
+    volume.set_aside.update(f"{folder}/{name}" for name in names if name.endswith(DAMAGED) and not name.endswith(TAIL))
     loader = _LogLoader(volume, folder, names, settings, known)
     yield from loader.find_segments()
     yield from loader.open_synced_segments()
@@ -246,11 +247,17 @@ class _LogLoader:
 
     def finish(self, loaded: PartitionLog, recovery: LogRecovery) -> Steps:
         """Report damage and losses to the log, keep its synced prefix if that is intact, and save the findings."""
-        _report(loaded, self._manifest, self._known, recovery)
+        _report(loaded, self._manifest, self._known, recovery, self._is_newest_segment_gone())
         prefix, batches = self._manifest.synced_prefix, self._prefix_batches
         if prefix is not None and batches is not None and prefix.base == self._recovery_point and not loaded.damaged:
             loaded.recovery_point.resume_after(prefix, batches)
         yield from _save_findings(loaded, self._manifest, self._stored is None, self._names)
+
+    def _is_newest_segment_gone(self) -> bool:
+        """Return whether the last segment has no file, although it had one that a power failure would have left."""
+        if not self._bases:
+            return WRITTEN_EPOCH in self._names
+        return any(self._bases[-1] < each.base <= self._manifest.recovery_point for each in self._manifest.segments)
 
 
 def _bases(names: list[str], suffix: str) -> list[int]:
@@ -448,7 +455,9 @@ def _remove_unused(
     return operations
 
 
-def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, recovery: LogRecovery) -> None:
+def _report(
+    loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, recovery: LogRecovery, tail_gone: bool
+) -> None:
     """Report to the log any damage, and whether it is shorter than it was."""
     for damage in recovery.damages:
         loaded.report(damage)
@@ -470,12 +479,12 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
     if manifest.segments:
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
     # A power loss drops records that were never synced, and their offsets are reused, as in Kafka.
-    expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
+    expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged or tail_gone else 0)
     reached = max(expected, known.high_watermark)
-    loaded.health.record_previous_end(reached, loss_unbounded=recovery.lost or manifest.expected_end >= 0)
+    loaded.health.lacks_records = manifest.lacks_records
     if loaded.end_offset < reached:
         loaded.report_incomplete(f"its end offset was previously {reached}", expected)
-    elif loaded.health.loss_unbounded:
+    elif recovery.lost or manifest.expected_end >= 0:
         loaded.report_incomplete("records may be missing from its end", expected)
 
 

@@ -50,6 +50,8 @@ class Manifest(NamedTuple):
     """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
     rewriting: bool = False
     """Whether compaction or salvage may have replaced segments since, so that sizes may differ from ``segments``."""
+    lacks_records: bool = False
+    """See ``LogHealth.lacks_records``."""
 
     @property
     def synced_prefix(self) -> SegmentSummary | None:

@@ -9,12 +9,12 @@ from logging import getLogger
 from struct import Struct
 from typing import Final
 
-from quorate.common.disk import Remove, Sync
+from quorate.common.disk import Allocate, Remove, Sync
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log import truncation
 from quorate.kafka.log.checkpoints import AWAIT_SYNCS
 from quorate.kafka.log.damage import Damage, DamageError
-from quorate.kafka.log.file_names import REJOINED, folder_of
+from quorate.kafka.log.file_names import FUTURE, REJOINED
 from quorate.kafka.log.files.log_files import LoadedLog, LogFiles
 from quorate.kafka.log.producer_state import EndTxnMarker, read_marker
 from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing, read_stored_batch
@@ -34,6 +34,7 @@ from quorate.kafka.protocol.batches import (
     LOG_FIELDS,
     TRANSACTIONAL,
     batches,
+    build,
     check_crc,
     read_batch,
     records,
@@ -45,6 +46,7 @@ from quorate.kafka.protocol.varints import Data
 
 logger = getLogger(__name__)
 
+_COORDINATOR_TOPICS: Final = ("__consumer_offsets", "__transaction_state")
 _LOG_FIELDS_SIZE: Final = LOG_FIELDS.size
 _unpack_header: Final = Struct(">qiibIhi8xqqhi").unpack_from
 """Return the fields of a batch header, except for the base timestamp and the record count."""
@@ -120,7 +122,12 @@ class PartitionLog(LogFiles):
 
         Compaction waits meanwhile, or the copy could miss tombstones and markers.
         """
-        super().__init__(volume, folder_of(topic, partition), settings, loaded)
+        super().__init__(volume, loaded.segments[0].folder, settings, loaded)
+
+    @property
+    def is_future(self) -> bool:
+        """Whether this is the copy that a move between log directories writes."""
+        return self.folder.endswith(FUTURE)
 
     @property
     def written_offset(self) -> int:
@@ -448,12 +455,12 @@ class PartitionLog(LogFiles):
         else:
             truncation.truncate(self, offset)
 
-    def set_aside(self, offset: int) -> None:
-        """Truncate as ``truncate`` does, but keep the removed records as ``*.damaged``."""
+    def set_aside(self, offset: int, *, tail: bool = False) -> None:
+        """Truncate as ``truncate`` does, but keep the removed records as ``*.damaged``, or as a ``TAIL``."""
         if self.volume.error is not None:
             raise self.volume.failure()
         self.tasks.cancel_truncation()
-        truncation.set_aside(self, offset)
+        truncation.set_aside(self, offset, tail=tail)
 
     def repair(self) -> None:
         """Truncate a damaged log to ``repair_offset`` or earlier, as ``truncate`` does, and set the rest aside."""
@@ -518,11 +525,22 @@ class PartitionLog(LogFiles):
             epoch = each.epochs.epoch_of(last)
             if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == epoch):
                 logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
-                self.tasks.run(self.volume.discard_later(paths, self.settings.file_delete_delay_ms))
+                self.tasks.run(self.volume.discard_later(paths, 0))
             else:
                 logger.warning(
                     "%s is repaired; %s may have records that the leader lacks", self.folder, ", ".join(paths)
                 )
+
+    def skip_lost(self, leader_epoch: int) -> None:
+        """As the leader, enclose the offsets up to ``expected_end`` in empty batches, so that readers skip them."""
+        end, expected = self.end_offset, self.expected_end
+        if end >= expected or self.volume.error is not None:
+            return
+        for offset in sorted({end, expected - 1}):
+            empty = build([], base_offset=offset, last_offset=offset, leader_epoch=leader_epoch)
+            self.append_as_follower(empty, leader_epoch)
+        if (first := self.producers.first_open(end)) < end:
+            self.report_unresolved(first, expected)
 
     def accept_loss(self) -> None:
         """Continue without the records that this incomplete log has lost, because no replica has them.
@@ -534,9 +552,9 @@ class PartitionLog(LogFiles):
             self.volume.enqueue(
                 [Remove(f"{self.folder}/{REJOINED}"), Sync(self.folder), AWAIT_SYNCS], self.volume.check
             )
-            if not self.incomplete:
+            if not (self.incomplete or self.lost):
                 return
-        end, expected = self.end_offset, self.health.accept_loss()
+        end, expected = self.end_offset, max(self.health.accept_loss(), self.end_offset)
         logger.error("%s: no replica has the lost records; the log continues at offset %d", self.folder, expected)
         if expected > end:
             short = self.segments.active
@@ -552,10 +570,12 @@ class PartitionLog(LogFiles):
         """Return the base offset of the oldest segment that exists, if the first damage is that earlier ones are gone.
 
         Operators delete them to free a disk. The result is -1 for any other damage, and for a log that is only
-        compacted, whose oldest segments hold current values.
+        compacted, whose oldest segments hold current values. A coordinator's log continues without them, as in Kafka,
+        because none of its groups or transactions could be served otherwise.
         """
         damage = self.health.damage
-        if damage is None or not self._settings.delete or self.incomplete or self.compacting:
+        may_skip = self._settings.delete or self.topic in _COORDINATOR_TOPICS
+        if damage is None or not may_skip or self.incomplete or self.compacting:
             return -1
         for segment in self.segments.starting_with(self.start_offset):
             if (segment.size or segment is self.segments.active) and self.volume.disk.exists(segment.path):
@@ -567,6 +587,9 @@ class PartitionLog(LogFiles):
         logger.warning(
             "%s: no replica has the segments before offset %d; the log now starts there", self.folder, offset
         )
+        # The empty file stands for the lost segments, until the operator has seen it.
+        note = self.volume.aside_path(self.segments.containing(self.start_offset).path)
+        self.volume.enqueue([Allocate(note, 0)], self.volume.check)
         self.high_watermark = max(self.high_watermark, offset)  # After a crash, its checkpoint may be older.
         self.increment_start_offset(offset)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorate.common.disk import Operation, Remove, Rename, Truncate, Write
 from quorate.kafka.log.damage import Damage, DamageError
-from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, path_of
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.producer_state import AbortedTxn, ProducerStateManager
 from quorate.kafka.log.scanner import CHUNK, SegmentScanner, copy_aside, index_batch, read_snapshot, restore_producers
@@ -251,7 +251,7 @@ class LogRecovery:
         if not keep:
             return
         self.lost = True
-        yield from copy_aside(self._volume, path, start, end)
+        yield from copy_aside(self._volume, path, start, end, tail=not self.tail_damaged)
 
     def drop(self, number: int, *, deleted: bool = False) -> None:
         """End the log before the segment with index ``number``, and set the segments from there on aside.
@@ -264,7 +264,7 @@ class LogRecovery:
             ]
             if not deleted and self._volume.disk.size(segment.path):
                 self.lost = True
-                target = damaged_path(segment.path, self._volume.env.wall_ms())
+                target = self._volume.aside_path(segment.path, tail=not self.tail_damaged)
                 log.warning("%s is not contiguous with the log; renaming it to %s", segment.path, target)
                 self.operations.append(Rename(segment.path, target))
             else:

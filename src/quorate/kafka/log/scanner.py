@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorate.common.disk import Write
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log.damage import Damage, DamageError, SetAsideSegments
-from quorate.kafka.log.file_names import INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.file_names import INDEX, SNAPSHOT, TIME_INDEX, path_of
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.producer_state import ProducerStateManager, unpack_producers
 from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, TIME_ENTRY, LogSegment, unpack_index
@@ -278,9 +278,9 @@ def index_batch(segment: LogSegment, position: int, batch: BatchHeader) -> None:
         segment.index_oldest(RECENT // 2)
 
 
-def copy_aside(volume: Volume, path: str, start: int, end: int) -> Steps:
+def copy_aside(volume: Volume, path: str, start: int, end: int, *, tail: bool) -> Steps:
     """Copy a segment's bytes from ``start`` up to ``end`` to a ``*.damaged`` file, before they are truncated."""
-    target = damaged_path(path, volume.env.wall_ms())
+    target = volume.aside_path(path, tail=tail)
     log.warning("%s: the bytes from %d on are set aside as %s", path, start, target)
     for position in range(start, end, CHUNK):
         data = yield volume.read(path, position, min(CHUNK, end - position))

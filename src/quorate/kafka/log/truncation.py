@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from quorate.common.disk import Allocate, Operation, Remove, Rename, Truncate
 from quorate.errors import StorageError
 from quorate.kafka.log.damage import Damage, DamageError, SetAsideSegments
-from quorate.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX, path_of
 from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.producer_state import ProducerStateManager
@@ -54,26 +54,29 @@ def truncate(log: LogFiles, offset: int) -> None:
 def repair(log: LogFiles) -> None:
     """Set aside the segments from ``log.repair_offset`` on, so that the leader's records can replace them."""
     if log.health.damage is None:
+        log.health.lacks_records = log.lost
         log.repaired()
     else:
         set_aside(log, log.segments.containing(log.repair_offset).base_offset)
 
 
-def set_aside(log: LogFiles, offset: int) -> None:
+def set_aside(log: LogFiles, offset: int, *, tail: bool = False) -> None:
     """Truncate as ``truncate`` does, but keep the removed records in ``*.damaged`` files."""
-    log.tasks.begin_truncation(_truncate(log, offset, keeps=True))
+    log.tasks.begin_truncation(_truncate(log, offset, keeps=True, tail=tail))
 
 
-def _truncate(log: LogFiles, offset: int, *, keeps: bool) -> Steps:
+def _truncate(log: LogFiles, offset: int, *, keeps: bool, tail: bool = False) -> Steps:
     damage = log.health.damage  # the offset of a repair holds only for this damage
     yield log.volume.pause
     try:
-        plan = yield from retry_until_stable(log, partial(_plan, log, offset, keeps))
+        plan = yield from retry_until_stable(log, partial(_plan, log, offset, keeps, tail))
     except KafkaError:
         plan = None  # the log has damage before the offset, or its directory has failed
     log.tasks.end_truncation()
     if plan is not None and damage is log.health.damage:
-        operations = _set_aside(log, plan) if keeps else []
+        if keeps and damage is not None:
+            log.health.lacks_records = True
+        operations = _set_aside(log, plan, tail) if keeps else []
         if plan.kept.size:
             for suffix, size in (
                 (INDEX, plan.kept.saved_entries * INDEX_ENTRY.size),
@@ -88,7 +91,7 @@ def _truncate(log: LogFiles, offset: int, *, keeps: bool) -> Steps:
     log.tasks.on_change()
 
 
-def _plan(log: LogFiles, offset: int, keeps: bool) -> Generator[Step, Any, _Plan]:
+def _plan(log: LogFiles, offset: int, keeps: bool, tail: bool) -> Generator[Step, Any, _Plan]:
     """Read the state that the log needs after a truncation to ``offset``. Raises DamageError.
 
     With ``keeps``, also copy the end of a segment that stays in part.
@@ -104,7 +107,7 @@ def _plan(log: LogFiles, offset: int, keeps: bool) -> Generator[Step, Any, _Plan
             log, old, lambda entries: kept.add_aborted(entries[: count_before(entries, kept.end) * ENTRY_SIZE])
         )
         if keeps and 0 < kept.size < old.size:
-            yield from copy_aside(volume, old.path, kept.size, old.size)
+            yield from copy_aside(volume, old.path, kept.size, old.size, tail=tail)
     if log.producers.can_truncate(kept.end):
         return _Plan(number, kept, None)
     damages: list[Damage] = []
@@ -117,16 +120,15 @@ def _plan(log: LogFiles, offset: int, keeps: bool) -> Generator[Step, Any, _Plan
     return _Plan(number, kept, producers)
 
 
-def _set_aside(log: LogFiles, plan: _Plan) -> list[Operation]:
+def _set_aside(log: LogFiles, plan: _Plan, tail: bool) -> list[Operation]:
     """Rename the files of the segments of which nothing stays, and leave empty ones for ``_apply`` to remove."""
     first = plan.number + 1 if plan.kept.size else plan.number
     operations: list[Operation] = []
-    now = log.volume.env.wall_ms()
     kept: list[LogSegment] = []
     for segment in reversed(log.segments.all[first:]):
         if segment.size and log.volume.disk.exists(segment.path):
             renamed = LogSegment(log.folder, segment.base_offset, segment.index_interval)
-            renamed.path, renamed.size = damaged_path(segment.path, now), segment.size
+            renamed.path, renamed.size = log.volume.aside_path(segment.path, tail=tail), segment.size
             kept.insert(0, renamed)
             operations.append(Rename(segment.path, renamed.path))
         operations.append(Allocate(segment.path, 0))
@@ -135,8 +137,8 @@ def _set_aside(log: LogFiles, plan: _Plan) -> list[Operation]:
         epochs = LeaderEpochCache(log.epochs.entries())
         log.health.add_set_aside(SetAsideSegments(kept, log.end_offset, epochs, compacted))
     logger.warning(
-        "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
-        *(log.folder, plan.kept.end, damaged_path("", now)),
+        "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *.damaged",
+        *(log.folder, plan.kept.end),
     )
     return operations
 

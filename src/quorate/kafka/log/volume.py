@@ -17,6 +17,7 @@ from quorate.common.disk import Done, File, LogDisk, Operation
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError, TooManyOpenFilesError
+from quorate.kafka.log.file_names import DAMAGED, TAIL
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.log.tail_cache import TailCache
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -53,6 +54,8 @@ class Volume:
         self.error: KafkaError | None = None
         self.full = False
         """Whether the broker waits for free space. It then neither replicates records nor compacts them."""
+        self.set_aside: set[str] = set()
+        """The paths that were set aside and need the operator's attention, for as long as they exist."""
         self._failed = failed
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
         """The cached index entries of recently read segments, least recently used first."""
@@ -91,6 +94,13 @@ class Volume:
         """Return a new copy of ``error``. An exception keeps its traceback, so callers must not share one."""
         assert self.error is not None
         return KafkaError(self.error.code, self.error.message)
+
+    def aside_path(self, path: str, *, tail: bool = False) -> str:
+        """Return the name under which a segment, or a part of it, is set aside. Note it, unless it is a ``TAIL``."""
+        target = f"{path}.{self.env.wall_ms()}{TAIL if tail else DAMAGED}"
+        if not tail:
+            self.set_aside.add(target)
+        return target
 
     # ---- the write queue
 

@@ -9,6 +9,8 @@ LOST = bytes(15) + b"\x02"
 
 DAMAGED = 2
 """A ``leader_recovery_state`` of AlterPartition that only Quorate has: the sender's replica has lost records."""
+RECORDS_LOST = 3
+"""Another one: the only eligible replica has lost records, so the named one, which may be itself, is ``recovering``."""
 
 
 @dataclass(slots=True)

@@ -59,6 +59,14 @@ class ReplicaLog(Protocol):
         """Whether the log has lost records at its end."""
 
     @property
+    def lost(self) -> bool:
+        """Whether the log is known to end too early, in a way that no power failure explains."""
+
+    @property
+    def expected_end(self) -> int:
+        """The offset that an incomplete log is known to have reached, or -1."""
+
+    @property
     def rejoined(self) -> bool:
         """Whether the log was written under another history of the metadata. It is then damaged and incomplete."""
 
@@ -69,6 +77,12 @@ class ReplicaLog(Protocol):
     @property
     def truncating(self) -> bool:
         """Whether a truncation is in progress."""
+
+    def caught_up(self) -> None:
+        """Clear ``lost``, because the log has all committed records again."""
+
+    def skip_lost(self, leader_epoch: int) -> None:
+        """Let readers skip the offsets up to ``expected_end``."""
 
     def accept_loss(self) -> None:
         """Make an incomplete log ready for appends, without the records that it lost."""
@@ -147,11 +161,18 @@ class ProposeIsr:
     Pass the response, together with this object, to ``Partition.on_alter_partition``.
     """
 
-    __slots__ = ("damaged", "isr", "leader_epoch", "partition_epoch")
+    __slots__ = ("damaged", "isr", "leader_epoch", "lost", "partition_epoch")
 
     def __init__(
-        self, isr: tuple[tuple[int, int], ...], leader_epoch: int, partition_epoch: int, damaged: bool = False
+        self,
+        isr: tuple[tuple[int, int], ...],
+        leader_epoch: int,
+        partition_epoch: int,
+        damaged: bool = False,
+        lost: bool = False,
     ) -> None:
+        self.lost = lost
+        """True if ``leader_recovery_state`` is RECORDS_LOST. ``isr`` may then be this replica."""
         self.damaged = damaged
         """True if this replica has lost records, and requests to leave the ISR and the ELR.
 

@@ -6,17 +6,19 @@ a new directory id.
 
 A replica moves between directories as it would between brokers (KIP-113). A second log in the target directory follows
 the first, by offsets and leader epochs. When it has caught up, the partition is not served, and producers wait, until
-the last writes are copied. Then the second log becomes the replica's log. A crash in between leaves two logs. The more
-recent one is used, and the other is set aside.
+the last writes are copied. Until then the copy is named ``TOPIC-N.ID-future``, as in Kafka. It gets the partition's own
+name only once the source is durably deleted. So a move never leaves two logs with that name, and a broker that finds
+two does not choose between them.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from logging import getLogger
 from typing import Final, Protocol
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
-from quorate.errors import StorageError
+from quorate.errors import StorageError, UsageError
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.file_names import METADATA
 from quorate.kafka.log.meta_properties import id_text
@@ -55,27 +57,12 @@ class ReplicaOwner(Protocol):
 
     def attach(self, name: str, number: int) -> None: ...
 
-
-def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
-    """Put the directory with the most recent log last.
-
-    Length alone does not decide: a longer log may end with records that the other one has truncated.
-    """
-    logs = {each: each.logs[key] for each in directories}
-    epochs = {each: found.epochs.epoch_of(found.end_offset - 1) for each, found in logs.items()}
-    known = -1 not in epochs.values()  # Retention may have emptied a log.
-    directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
+    def refresh(self, key: Key) -> None: ...
 
 
-def _covers(kept: PartitionLog, other: PartitionLog, assigned: bool) -> bool:
-    """Return whether ``kept`` has all records that ``other``, an incomplete log of the same partition, has lost.
-
-    ``assigned`` says whether the metadata names the directory of ``kept``. A shorter log is then the unfinished copy of
-    a move: a finished one was synced up to the end of its source.
-    """
-    if kept.end_offset < other.health.previous_end or kept.last_epoch < other.evidence.written_epoch:
-        return False
-    return not other.health.loss_unbounded or (assigned and other.end_offset < kept.end_offset)
+def _precedence(found: PartitionLog) -> tuple[bool, bool, bool]:
+    """Rank a partition's log above a move's copy, and above the empty log that replaced it while it was missing."""
+    return not found.is_future, found.end_offset > 0, not found.lost
 
 
 class LogDirManager:
@@ -86,6 +73,8 @@ class LogDirManager:
         self._controllers = controllers
         self.all = all
         self.moves: dict[Key, ReplicaMove] = {}
+        self.promoting: set[Key] = set()
+        """The partitions whose copy is becoming their log. Nothing else may touch their logs meanwhile."""
         self.preferred: dict[Key, LogDirectory] = {}
         """The directories for replicas that this broker does not have yet. A reassignment can name them in advance."""
         self.deleted_topics: set[bytes] = set()
@@ -101,6 +90,23 @@ class LogDirManager:
     def online(self) -> list[LogDirectory]:
         """Return the directories that have not failed."""
         return [each for each in self.all if not each.offline]
+
+    def check_duplicates(self, paths: Sequence[str]) -> None:
+        """Raise UsageError if two directories have records of one partition. ``paths`` are in the order of ``all``."""
+        seen: dict[tuple[Key, bytes], str] = {}
+        pairs: list[str] = []
+        for directory, path in zip(self.all, paths, strict=True):
+            for key, found in directory.logs.items():
+                if found.is_future or not found.end_offset or directory.offline:
+                    continue
+                place = f"{path}/{found.folder} (offsets {found.start_offset} to {found.end_offset})"
+                if (first := seen.setdefault((key, found.topic_id), place)) != place:
+                    pairs.append(f"{first} and {place}")
+        if pairs:
+            raise UsageError(
+                f"duplicate log directories, expected one for each partition: {'; '.join(pairs)}."
+                " Of each pair, move the one whose records you give up out of log.dirs"
+            )
 
     def min_leader_epoch(self) -> int:
         """Return a leader epoch above all that the history of the rejoined logs has used, or 0 if there are none."""
@@ -123,6 +129,7 @@ class LogDirManager:
 
         Raises:
             KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
+                REPLICA_NOT_AVAILABLE while an interrupted move is completed.
         """
         key = (topic, partition)
         if (move := self.moves.get(key)) is not None:
@@ -134,34 +141,18 @@ class LogDirManager:
             self._report(key, failed.identity.directory_id, state)
         if self.is_offline(state) or not self.online() or (failed is not None and not found):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
-        _sort_copies(found, key)
-        expected: list[int] = []
-        for shorter in found[:-1]:
-            other, kept = shorter.logs[key], found[-1]
-            assigned = state.directory_of(self._replicas.broker) == kept.identity.directory_id
-            reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
-            if other.incomplete and _covers(kept.logs[key], other, assigned):
-                reason += "; that copy has the records that this one lacks, so none are lost"
-            elif other.incomplete:
-                expected.append(other.health.expected_end)
-            shorter.set_aside(other, reason)
         lost = [each.missing[key] for each in self.all if each.is_missing(key, topic_id)]
-        reached = max(lost, default=0)
         replaced = not self._is_ours(state.directory_of(self._replicas.broker))
-        if found:
-            longest = found[-1].logs[key]
-            found[-1].confirm_topic_id(longest)
-            if expected or replaced or longest.end_offset < reached:
-                # The log may be the unfinished copy of a move whose source is lost.
-                cause = _REPLACED if replaced else "its copy in another log directory had more records"
-                longest.report_incomplete(cause, max([reached, *expected]))
-                longest.save_manifest()
-            return longest
-        if lost and any(each.offline for each in self.all):
+        has_log = any(not each.logs[key].is_future for each in found)
+        if (lost or found) and not has_log and any(each.offline for each in self.all):
             self._report(key, LOST, state)
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
+        reached = max(lost, default=0)
+        if found:
+            return self._open_existing(key, found, reached, replaced)
         self._forget_loss(key)
-        directory = self.preferred.pop(key, None)
+        # In any other directory, a crash could leave the new log beside the removed one.
+        directory = next((each for each in self.all if key in each.retiring), self.preferred.pop(key, None))
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
         created = directory.create(topic, partition, topic_id)
@@ -169,8 +160,44 @@ class LogDirManager:
             # The controller may still count on the lost records. The other replicas must not truncate to this log.
             cause = "its folder is missing or was set aside" if reached else _REPLACED
             created.report_incomplete(cause, reached)
+            created.health.lacks_records = not reached
             created.save_manifest()
         return created
+
+    def _open_existing(self, key: Key, found: list[LogDirectory], reached: int, replaced: bool) -> PartitionLog:
+        """Return the log in one of these directories. After ``check_duplicates``, the others are copies or empty.
+
+        ``reached`` is the high watermark of the partition's logs that are gone. ``replaced`` says that the metadata
+        names a directory that the broker does not have.
+        """
+        directory = max(found, key=lambda each: _precedence(each.logs[key]))
+        kept = directory.logs[key]
+        for each in found:
+            if (other := each.logs[key]) is kept:
+                continue
+            if not other.is_future:
+                reached = max(reached, other.expected_end)
+            is_longer = other.end_offset > kept.end_offset
+            if is_longer or (other.end_offset and kept.damaged):
+                reason = "its move was interrupted, and the source may lack its records"
+                each.set_aside(other, reason, expected=not (is_longer and kept.damaged))
+            else:
+                each.delete(other)
+        directory.confirm_topic_id(kept)
+        if replaced or kept.end_offset < reached:
+            cause = _REPLACED if replaced else "its copy in another log directory had more records"
+            kept.report_incomplete(cause, max(reached, kept.expected_end))
+            kept.health.lacks_records |= replaced and kept.is_future
+            kept.save_manifest()
+        if kept.is_future:
+            self.promoting.add(key)
+            directory.promote(kept, partial(self._promoted, key))
+            raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "its interrupted move is being completed")
+        return kept
+
+    def _promoted(self, key: Key) -> None:
+        self.promoting.remove(key)
+        self._replicas.refresh(key)
 
     def _forget_loss(self, key: Key) -> None:
         for each in self.all:
@@ -187,17 +214,20 @@ class LogDirManager:
             found = each.logs.get(key)
             if found is None or found.topic_id == keep:
                 continue
+            expected = not found.rejoined  # Otherwise the metadata may be older than the log.
             if found.topic_id in self.deleted_topics:
                 each.delete(found)
             elif found.topic_id == ZERO_UUID:
                 each.set_aside(found, f"its {METADATA} is missing or damaged")
             elif topic is None:
-                each.set_aside(found, "the cluster's metadata has no such topic")
+                each.set_aside(found, "the cluster's metadata has no such topic", expected=expected)
             elif topic.id != found.topic_id:
                 ids = f"{id_text(found.topic_id)}, expected {id_text(topic.id)}"
-                each.set_aside(found, f"its {METADATA} has the topic id {ids}")
+                each.set_aside(found, f"its {METADATA} has the topic id {ids}", expected=expected)
             else:
-                each.set_aside(found, "the cluster's metadata does not assign the partition to this broker")
+                each.set_aside(
+                    found, "the cluster's metadata does not assign the partition to this broker", expected=expected
+                )
         if keep is None:
             self._forget_loss(key)
 
@@ -297,8 +327,8 @@ class ReplicaMove:
         self._replica = replica
         source = self.source = replica.log
         self._key = (source.topic, source.partition)
-        self.copy = target.create(source.topic, source.partition, source.topic_id)
-        source.moving = True
+        self.copy = target.create(source.topic, source.partition, source.topic_id, future=True)
+        source.moving = self.copy.moving = True
         self._detached = False
         self._finished = False
         self._steps = iter((self._sync_copy, self._detach, self._sync_copy, self._switch))
@@ -385,14 +415,22 @@ class ReplicaMove:
         except KafkaError as error:
             self._failed(error)
             return
+        copy.health.lacks_records = source.lost
         self._finish()
         directory = self._manager.of(source)
-        if directory is not None:
-            directory.delete(source)
-            # Until the metadata names the target, nothing else shows that there was a log if the target is lost.
-            directory.missing[self._key] = source.high_watermark
-        log.info("%s-%d has moved to another log directory", *self._key)
-        self._replicas.attach(*self._key)
+        assert directory is not None
+        directory.delete(source)
+        # Until the metadata names the target, nothing else shows that there was a log if the target is lost.
+        directory.missing[self._key] = source.high_watermark
+        directory.when_removed(partial(self._promote, directory))
+
+    def _promote(self, origin: LogDirectory) -> None:
+        attach = partial(self._replicas.attach, *self._key)
+        if origin.offline:
+            attach()  # The source may still have its name.
+        else:
+            log.info("%s-%d has moved to another log directory", *self._key)
+            self.target.promote(self.copy, attach)
 
     def _truncate_diverged(self) -> None:
         """Truncate the copy if the source was truncated, as on a follower, and has diverged. Raises KafkaError."""

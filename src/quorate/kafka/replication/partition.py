@@ -54,6 +54,7 @@ class Partition:
         "_recovery",
         "_released",
         "_report",
+        "_unserved_in",
         "_yielded_at",
         "broker",
         "events",
@@ -87,6 +88,8 @@ class Partition:
         """The leader epoch in which the leader compares logs, so that a damaged follower fetches from its real end."""
         self._yielded_at: tuple[int, int] | None = None
         """The last epoch and the end of our log when a recovery last chose another leader."""
+        self._unserved_in = -1
+        """The leader epoch of the last fetch, if its response showed that the leader cannot serve the records."""
         self._counted = False
         """Whether this process has led or fetched, so that a leader may count on its records."""
         self._leader_high_watermark = 0
@@ -105,6 +108,9 @@ class Partition:
             return False
         self.state, self._alive = state, alive
         changed = before is None or state.leader_epoch != before.leader_epoch
+        log = self._log
+        if log.lost and not (log.damaged or state.recovering) and self.broker in (*state.isr, *state.elr):
+            log.caught_up()
         if changed:
             self.leader_epoch, self.leading = state.leader_epoch, False
             self._leader_high_watermark = 0
@@ -113,11 +119,13 @@ class Partition:
                 # Two replicas that have lost the same records would otherwise choose each other for ever.
                 has_yielded = self._yielded_at == (self._log.last_epoch, self._log.end_offset)
                 self._recovery = UncleanRecovery(now, self.broker, yields_ties=not has_yielded)
-                if not (self._log.incomplete or (state.recovering and not self.settings.unclean)):
+                if not (log.incomplete or log.lost or (state.recovering and not self.settings.unclean)):
                     self._begin_to_lead(now, state)
         elif self._leader_state is not None:
             self._leader_state.alive, self._leader_state.settings = alive, self.settings
             self._leader_state.adopt(now, state)
+        elif self._recovery is not None and before is not None and before.recovering and not state.recovering:
+            self._recovery.accepted = True
         self._advance_recovery(now)
         return changed
 
@@ -164,21 +172,28 @@ class Partition:
             self.events += HighWatermark(self._log.high_watermark), Poll()
 
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
-        best = recovery.choose(now, state, self._log, self._alive, self.settings.unclean)
-        if best is None:
-            self.events.append(Poll())
+        log, accepted = self._log, self.settings.unclean or recovery.accepted
+        best = recovery.choose(now, state, log, self._alive, accepted)
+        if best is None or (recovery.loses_records(best, log) and not accepted):
+            if log.lost and not (state.recovering or accepted):
+                self._report_damage(state, ((self.broker, -1),), lost=True)
+            else:
+                self.events.append(Poll())
         elif best != self.broker:
-            self._yielded_at = self._log.last_epoch, self._log.end_offset
-            self._report_damage(state, ((best, self._alive(best) or 0),))
+            self._yielded_at = log.last_epoch, log.end_offset
+            self._report_damage(state, ((best, self._alive(best) or 0),), lost=log.lost and not accepted)
         else:
-            if self._log.incomplete:
-                self._log.accept_loss()
+            if log.incomplete or log.lost:
+                log.skip_lost(state.leader_epoch)
+                log.accept_loss()
             self._begin_to_lead(now, state)
             self._skip_missing_head()
             self.events.append(Recovered())
 
-    def _report_damage(self, state: PartitionState, successor: tuple[tuple[int, int], ...]) -> None:
-        self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True)
+    def _report_damage(
+        self, state: PartitionState, successor: tuple[tuple[int, int], ...], *, lost: bool = False
+    ) -> None:
+        self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True, lost=lost)
         self.events.append(self._report)
 
     def moved(self, log: ReplicaLog) -> None:
@@ -215,6 +230,14 @@ class Partition:
     def recovering(self) -> bool:
         """Whether this broker is the elected leader, but still compares its log with those of its followers."""
         return self._recovery is not None
+
+    @property
+    def restoring(self) -> bool:
+        """Whether this replica copies records that it has lost. It does not while no leader can serve them."""
+        state, log = self.state, self._log
+        if state is None or state.leader in (-1, self.broker):
+            return False
+        return (log.lost or log.damaged) and self._unserved_in != state.leader_epoch
 
     @property
     def replaceable(self) -> bool:
@@ -371,7 +394,7 @@ class Partition:
         """
         if proposal is self._report:
             self._report = None
-            if isinstance(response, PartitionState):
+            if isinstance(response, PartitionState) and proposal.isr != ((self.broker, -1),):
                 self._released = (response.leader_epoch, self._log.repair_offset)
             self.events.append(Poll())
         elif self._leader_state is not None:
@@ -426,6 +449,8 @@ class Partition:
         log = self._log
         if self._leader_state is not None or position.leader_epoch != self.leader_epoch or log.truncating:
             return FollowerAction.WAIT, 0
+        unserved = error in (ErrorCode.LEADER_NOT_AVAILABLE, ErrorCode.CORRUPT_MESSAGE)
+        self._unserved_in = position.leader_epoch if unserved else -1
         if log.damaged:
             return self._on_damaged_fetch_response(position, error, log_start)
         if position.offset != log.end_offset or (error and error != ErrorCode.OFFSET_OUT_OF_RANGE):

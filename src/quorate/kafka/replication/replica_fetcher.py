@@ -426,7 +426,7 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow,
         # After a crash, the high watermark may be too low. A log that diverges from its start is another disk's.
         is_acknowledged = offset < committed or offset <= own.start_offset
         if is_acknowledged and not repeats and max(offset, own.start_offset) < own.end_offset:
-            own.set_aside(offset)
+            own.set_aside(offset, tail=offset >= committed)
         else:
             own.truncate(offset)
     elif action == FollowerAction.TRUNCATE_FULLY:

@@ -14,7 +14,7 @@ from quorate.kafka.config.topic_configs import TopicSettings
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
-from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
+from quorate.kafka.metadata.partition_state import DAMAGED, RECORDS_LOST, PartitionState
 from quorate.kafka.metadata.position import pack_position_file
 from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.network.purgatory import Purgatory
@@ -80,6 +80,8 @@ class ReplicaManager:
         self._proposals: list[tuple[PartitionReplica, ProposeIsr, bool]] = []
         """The proposals for the next AlterPartition. The flag is true if the proposal expands the ISR."""
         self._registered = False
+        self.opened = False
+        """True once this process has looked at all of its partitions, and so knows which records it has lost."""
         self._due: dict[tuple[str, int], None] = {}
         """The partitions that may not match the image yet."""
         self._scheduled = False
@@ -199,6 +201,7 @@ class ReplicaManager:
         for key in [*islice(due, _UPDATES_PER_TURN)]:
             if key in due:
                 self._update(key)
+        self.opened = self.opened or not due
         if not due and not self._detached:
             self.log_dirs.deleted_topics.clear()
 
@@ -210,8 +213,8 @@ class ReplicaManager:
     def _update(self, key: tuple[str, int]) -> None:
         """Create, update or remove the partition's replica, as the image says."""
         del self._due[key]
-        if key in self._detached:
-            return  # ``attach`` will update it.
+        if key in self._detached or key in self.log_dirs.promoting:
+            return  # ``attach`` or ``refresh`` will update it.
         topic = self.image.topics.get(key[0])
         if topic is not None and key[1] < len(topic.partitions):
             self._partition_changed(topic, key[1])
@@ -236,8 +239,14 @@ class ReplicaManager:
             return
         self._drop(replica, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
         directory.set_aside(replica.log, "this broker has rejoined, and copies the leader's log instead")
-        self._due[replica.log.topic, replica.log.partition] = None
-        self._update_some()
+        self.refresh((replica.log.topic, replica.log.partition))
+
+    def refresh(self, key: tuple[str, int]) -> None:
+        """Open the partition's replica, which has another log now."""
+        if not self.stopped:
+            self._due[key] = None
+            self._update_some()
+            self.recovered()
 
     def detach(self, replica: PartitionReplica) -> None:
         """Stop serving the partition until ``attach``, because its log is about to be replaced."""
@@ -248,6 +257,9 @@ class ReplicaManager:
     def attach(self, name: str, number: int) -> None:
         """Serve a detached partition again, and resume its held writes if it still leads in the same epoch."""
         old = self._detached.pop((name, number))
+        if self.stopped:
+            old.resume(None)
+            return
         leader_epoch = old.partition.leader_epoch
         state = self.image.partition(name, number)
         if state is None or self.broker not in state.replicas:
@@ -330,7 +342,7 @@ class ReplicaManager:
                         {"broker_id": broker, "broker_epoch": own_epoch if broker == self.broker else epoch}
                         for broker, epoch in proposal.isr
                     ],
-                    "leader_recovery_state": DAMAGED if proposal.damaged else 0,
+                    "leader_recovery_state": RECORDS_LOST if proposal.lost else DAMAGED if proposal.damaged else 0,
                     "partition_epoch": proposal.partition_epoch,
                 }
             )

@@ -7,6 +7,9 @@ to the shorter log.
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
 
+If the best log is known to lack records, the partition stays offline. It is ``recovering`` in the metadata meanwhile.
+An unclean election by the operator clears that flag, and so accepts the loss.
+
 A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
 the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
 """
@@ -33,6 +36,8 @@ class UncleanRecovery:
     """
 
     def __init__(self, now: int, broker: int, *, yields_ties: bool = True) -> None:
+        self.accepted = False
+        """Whether the operator has accepted a loss in this leader epoch."""
         self._yields_ties = yields_ties
         self._broker = broker
         self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT
@@ -43,21 +48,29 @@ class UncleanRecovery:
         """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
 
+    def loses_records(self, best: int, log: ReplicaLog) -> bool:
+        """Return whether the log of the broker that ``choose`` has returned is known to lack records."""
+        if log.rejoined or not log.lost:
+            return False
+        return best == self._broker or self._ends[best][1] < log.expected_end
+
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
     ) -> int | None:
         """Return the broker that should lead, which may be this one, or None while more followers must report.
 
-        ``unclean`` is the topic's ``unclean.leader.election.enable``. With it, the wait is always limited by
+        ``unclean`` says that the topic or the operator accepts a loss. With it, the wait is always limited by
         ``UNCLEAN_RECOVERY_TIMEOUT``.
         """
-        others = [replica for replica in state.replicas if replica != self._broker]
+        # In this order, a tie passes through all replicas before it returns.
+        position = state.replicas.index(self._broker)
+        others = state.replicas[position + 1 :] + state.replicas[:position]
         ends = {
             replica: self._ends[replica][:2]
             for replica in others
             if replica in self._ends and self._ends[replica][2] == alive(replica)
         }
-        if len(ends) < len(others) and (now < self._deadline or (log.incomplete and not unclean)):
+        if len(ends) < len(others) and (now < self._deadline or ((log.incomplete or log.lost) and not unclean)):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)
         if log.rejoined or (not log.end_offset and any(epoch < -1 for epoch, _ in ends.values())):
@@ -67,13 +80,13 @@ class UncleanRecovery:
         def is_better(end: tuple[int, int]) -> bool:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:
                 return False  # Its epoch is damaged, or it lacks committed records.
-            if log.damaged and end == own:
-                return self._yields_ties
+            if (log.damaged or log.lost) and end == own:
+                return self._yields_ties and not self.accepted
             # A shorter log with a higher epoch may belong to an earlier leader, whose successor committed our older
             # records. That is impossible for the last epoch that had a leader. That epoch is two changes back, because
             # an epoch without a leader lies in between.
             extends = end[1] >= own[1] or end[0] >= state.leader_epoch - 2
-            return end > own and (extends or log.incomplete)
+            return end > own and (extends or log.incomplete or log.lost)
 
         better = [replica for replica, end in ends.items() if is_better(end)]
         return max(better, key=ends.__getitem__, default=self._broker)

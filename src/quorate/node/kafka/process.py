@@ -233,7 +233,8 @@ class KafkaProcess:
 
     def _report_role(self) -> None:
         node = self.node
-        role = ELECTING if node.problem else "controller" if node.metadata.leader == self._config.node_id else "broker"
+        serving = "controller" if node.metadata.leader == self._config.node_id else "broker"
+        role = ELECTING if node.quorum_problem else serving
         if role != self._role:
             self._role = role
             self._env.report_role(role)

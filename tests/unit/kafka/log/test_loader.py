@@ -261,9 +261,9 @@ def test_log_below_its_high_watermark_is_incomplete_but_reuses_offsets_that_were
     bench.end(clean)
     bench.cut(0, 2 * SIZE)
     log = bench.reopen()
-    assert (log.health.expected_end, log.health.previous_end, log.health.loss_unbounded) == (expected_end, 4, False)
+    assert (log.health.expected_end, log.lost) == (expected_end, expected_end == 4)
     assert (log.high_watermark, bench.manifest().expected_end) == (2, expected_end)
-    assert bench.restart().health.loss_unbounded
+    assert bench.restart().incomplete
 
 
 @pytest.mark.parametrize("byte", [-5, 6 - SIZE], ids=["value", "offset"])
@@ -274,7 +274,7 @@ def test_damaged_tail_keeps_the_offsets_below_the_high_watermark_unused(byte: in
     bench.write(HIGH_WATERMARKS, pack_offsets({("t", 0): 4}))
     bench.content(0)[byte] ^= 1
     log = bench.reopen()
-    assert (log.end_offset, log.health.expected_end, log.health.loss_unbounded) == (3, 4, True)
+    assert (log.end_offset, log.health.expected_end, log.lost) == (3, 4, True)
 
 
 def test_unresolved_transactions_are_remembered_while_the_log_has_their_records() -> None:

@@ -27,9 +27,11 @@ def unopened(directory: bytes = UNASSIGNED) -> Broker:
     return broker
 
 
-def plant(broker: Broker, directory: int, epochs: list[int], high_watermark: int = 0) -> PartitionLog:
+def plant(
+    broker: Broker, directory: int, epochs: list[int], high_watermark: int = 0, future: bool = False
+) -> PartitionLog:
     """Create a log that has one record for each of these leader epochs."""
-    log = broker.directories[directory].create("t", 0, broker.image.topics["t"].id)
+    log = broker.directories[directory].create("t", 0, broker.image.topics["t"].id, future=future)
     for offset, epoch in enumerate(epochs):
         log.append_as_follower(stored_batch(offset, "x", epoch=epoch), epoch)
     broker.advance(50)
@@ -60,62 +62,31 @@ def place(broker: Broker) -> int:
 # ---- opening a log
 
 
-@pytest.mark.parametrize("newer", [0, 1])
-@pytest.mark.parametrize(
-    ("kept", "other"),
-    [(([0, 0], 0), ([0], 1)), (([0, 1], 0), ([0, 0, 0], 1)), (([0], 1), ([0], 0))],
-    ids=["longer", "later epoch", "more committed"],
-)
-def test_more_recent_of_two_logs_is_used(
-    kept: tuple[list[int], int], other: tuple[list[int], int], newer: int, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("source", [0, 1])
+@pytest.mark.parametrize(("copied", "fate"), [([0], "t-0-delete"), ([0, 1, 1], "t-0-stray")])
+def test_source_of_an_interrupted_move_is_used(source: int, copied: list[int], fate: str) -> None:
     broker = unopened()
-    plant(broker, newer, *kept)
-    plant(broker, 1 - newer, *other)
+    plant(broker, source, [0, 0])
+    plant(broker, 1 - source, copied, future=True)
+    broker.replicas.log_dirs.check_duplicates("ab")
     broker.publish()
     broker.advance(50)
-    assert (place(broker), broker.log.incomplete, broker.folders(1 - newer)) == (newer, False, ["t-0-stray"])
-    assert "lost" not in caplog.text
+    assert (place(broker), broker.log.incomplete, broker.folders(1 - source)) == (source, False, [fate])
 
 
-def test_log_that_retention_has_emptied_wins_by_its_offset() -> None:
+def test_copy_whose_source_is_on_a_lost_disk_lacks_records() -> None:
+    broker = unopened(REPLACED)
+    plant(broker, 1, [0], future=True)
+    broker.publish()
+    broker.until(lambda: broker.replicas.all)
+    assert (broker.folders(1), broker.log.end_offset, broker.log.lost) == (["t-0"], 1, True)
+
+
+def test_new_log_goes_to_the_directory_that_still_has_its_predecessor() -> None:
     broker = unopened()
-    plant(broker, 0, []).truncate_fully(5)
-    plant(broker, 1, [0])
+    broker.directories[1].delete(plant(broker, 1, [0]))
     broker.publish()
-    assert place(broker) == 0
-
-
-@pytest.mark.parametrize(
-    ("epochs", "previous_end", "written_epoch", "unbounded", "directory", "lost"),
-    [
-        ([0, 0, 0], 3, 0, False, ONE, False),
-        ([0, 0, 0], 4, 0, False, TWO, True),
-        ([0, 0, 0], 3, 1, False, TWO, True),
-        ([0, 0, 0], 3, 0, True, TWO, False),
-        ([0, 0, 0], 3, 0, True, ONE, True),
-        ([0], 1, 0, True, TWO, True),
-    ],
-    ids=["covered", "reached further", "reached a later epoch", "unfinished copy", "source", "as long"],
-)
-def test_loss_of_the_other_log_counts_unless_the_kept_one_has_its_records(
-    epochs: list[int],
-    previous_end: int,
-    written_epoch: int,
-    unbounded: bool,
-    directory: bytes,
-    lost: bool,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    broker = unopened(directory)
-    other = plant(broker, 0, [0])
-    plant(broker, 1, epochs)
-    other.report_incomplete("its end is torn", 7)
-    other.health.record_previous_end(previous_end, loss_unbounded=unbounded)
-    other.evidence.written_epoch = written_epoch
-    broker.publish()
-    assert (place(broker), broker.log.health.expected_end) == (1, 7 if lost else -1)
-    assert ("so none are lost" in caplog.text) != lost
+    assert place(broker) == 1
 
 
 @pytest.mark.parametrize(
@@ -287,6 +258,25 @@ def begin(broker: Broker, target: int = 1) -> ReplicaMove:
 
 def finish(broker: Broker) -> None:
     broker.until(lambda: not broker.replicas.log_dirs.moves)
+    broker.advance(500)
+
+
+@pytest.mark.parametrize("end", [Broker.crash, Broker.stop])
+def test_restart_at_any_step_of_a_move_leaves_one_complete_log(end: Callable[[Broker], None]) -> None:
+    steps, moved = 0, False
+    while not moved:
+        broker = leading("a")
+        move = begin(broker)
+        steps += 1
+        for _ in range(steps):
+            broker.scheduler.step()
+        moved = KEY in broker.replicas.all and move.source.deleted
+        end(broker)
+        broker.start(publish=False)
+        broker.replicas.log_dirs.check_duplicates("ab")
+        broker.publish()
+        broker.advance(500)
+        assert (broker.stored(place(broker)), broker.log.damaged, broker.log.lost) == (["a"], False, False), steps
 
 
 def test_moved_log_keeps_its_offsets_and_its_old_place_is_remembered_until_the_metadata_has_the_new_one() -> None:
@@ -332,9 +322,9 @@ def test_replica_is_served_until_the_copy_has_caught_up_and_is_synced(monkeypatc
     monkeypatch.setattr(log_dirs, "_CHUNK_BYTES", 1)
     broker = leading("a", "b", "c")
     (segment,) = broker.log.segments.all
-    begin(broker)
+    (copied,) = begin(broker).copy.segments.all
     broker.until(lambda: KEY not in broker.replicas.all)
-    assert len(broker.files[1].durable().read(segment.path)) == segment.size
+    assert len(broker.files[1].durable().read(copied.path)) == segment.size
 
 
 def test_move_waits_for_the_last_writes_of_a_slow_source() -> None:

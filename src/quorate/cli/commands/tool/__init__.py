@@ -21,6 +21,7 @@ TOOLS: Final = {
     "kafka-broker-api-versions": "cluster.broker_api_versions",
     "kafka-cluster": "cluster.cluster_id",
     "kafka-metadata-quorum": "cluster.metadata_quorum",
+    "kafka-leader-election": "cluster.leader_election",
     "kafka-storage": "server.storage",
     "kafka-server-start": "server.start",
     "cub": "cub.main",

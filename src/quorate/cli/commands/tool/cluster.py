@@ -1,4 +1,4 @@
-"""``kafka-broker-api-versions``, ``kafka-cluster cluster-id`` and ``kafka-metadata-quorum describe --status``."""
+"""``kafka-broker-api-versions``, ``kafka-cluster``, ``kafka-leader-election`` and ``kafka-metadata-quorum``."""
 
 import json
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.kafka.connections import address_of, check
 from quorate.kafka.log.meta_properties import id_text
 from quorate.kafka.network.client_rules import broker_versions
-from quorate.kafka.protocol import Api, Message
+from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.apis import VERSIONS
 
 
@@ -50,6 +50,40 @@ def cluster_id(words: Sequence[str]) -> int:
         write(f"Cluster ID: {(await client.cluster()).id}")
 
     return run(parser.parse_args(words), work)
+
+
+def leader_election(words: Sequence[str]) -> int:
+    kinds = ["PREFERRED", "UNCLEAN"]
+    parser = Parser("kafka-leader-election")
+    parser.add_connection("--admin.config")
+    parser.add_argument("--election-type", type=str.upper, choices=kinds, required=True)
+    selection = parser.add_mutually_exclusive_group(required=True)
+    selection.add_argument("--all-topic-partitions", action="store_true")
+    selection.add_argument("--topic")
+    parser.add_argument("--partition", type=int)
+    arguments = parser.parse_args(words)
+    if (arguments.topic is None) != (arguments.partition is None):
+        parser.error("--topic and --partition must be used together")
+    kind = arguments.election_type
+    chosen = None if arguments.topic is None else [{"topic": arguments.topic, "partitions": [arguments.partition]}]
+
+    async def work(client: KafkaClient) -> None:
+        message = {"election_type": kinds.index(kind), "topic_partitions": chosen}
+        response = await client.request_any(Api.ELECT_LEADERS, message)
+        check(response, "elect leaders")
+        names: dict[int, list[str]] = {}
+        for topic in response["replica_election_results"]:
+            for row in topic["partition_result"]:
+                names.setdefault(row["error_code"], []).append(f"{topic['topic']}-{row['partition_id']}")
+        if elected := names.pop(ErrorCode.NONE, None):
+            write(f"Successfully completed leader election ({kind}) for partitions {', '.join(elected)}")
+        if unchanged := names.pop(ErrorCode.ELECTION_NOT_NEEDED, None):
+            write(f"Valid replica already elected for partitions {', '.join(unchanged)}")
+        if names:
+            failures = "; ".join(f"{', '.join(failed)}: {ErrorCode(code).name}" for code, failed in names.items())
+            raise InspectionError(f"Error completing leader election ({kind}) for partitions {failures}")
+
+    return run(arguments, work)
 
 
 def metadata_quorum(words: Sequence[str]) -> int:

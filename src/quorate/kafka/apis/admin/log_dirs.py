@@ -47,7 +47,7 @@ class LogDirApis:
                 continue
             by_topic: dict[str, list[Message]] = {}
             log_dirs = self._replicas.log_dirs
-            for key, log in log_dirs.all[number].logs.items():
+            for key, log in (log_dirs.all[number].promoted | log_dirs.all[number].logs).items():
                 if selection is None or key in selection:
                     move = log_dirs.moves.get(key)
                     moves = move is not None and move.copy is log
@@ -56,7 +56,7 @@ class LogDirApis:
                         "partition_index": log.partition,
                         "partition_size": log.segments.size,
                         "offset_lag": max(goal - log.end_offset, 0),
-                        "is_future_key": moves,
+                        "is_future_key": log.is_future,
                     }
                     by_topic.setdefault(log.topic, []).append(row)
             results.append(

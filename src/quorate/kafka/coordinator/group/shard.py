@@ -78,7 +78,7 @@ class GroupShard:
         self._rejoin = rejoin
         self._timers: dict[str, tuple[int, Timer]] = {}
         self._expiry: Timer | None = None
-        self._loader = CoordinatorLoader(
+        self.loader = CoordinatorLoader(
             env, turns, replica, settings.load_buffer, self._begin, self._replay, self._load
         )
 
@@ -86,7 +86,7 @@ class GroupShard:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
         self._closed = True
         self._deletions.clear()
-        self._loader.stop()
+        self.loader.stop()
         if self._expiry is not None:
             self._expiry.cancel()
         # Close the groups before the writer, so that they ignore the results of their pending writes.

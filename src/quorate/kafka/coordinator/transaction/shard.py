@@ -113,14 +113,14 @@ class TransactionShard:
         self._timers: dict[_Check, Timer] = {}
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""
-        self._loader = CoordinatorLoader(
+        self.loader = CoordinatorLoader(
             env, turns, replica, settings.load_buffer, self._begin, self._replay, self._load
         )
 
     def close(self) -> None:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
         self.loaded = False
-        self._loader.stop()
+        self.loader.stop()
         for timer in self._timers.values():
             timer.cancel()
         for transaction in self.transactions.values():

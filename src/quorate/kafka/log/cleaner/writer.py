@@ -4,7 +4,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from quorate.common.disk import Allocate, Operation, Remove, Rename, Write
-from quorate.kafka.log.file_names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.file_names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, path_of
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producer_state import AbortedTxn
 from quorate.kafka.log.scanner import index_batch
@@ -79,7 +79,7 @@ class CleanedSegmentWriter:
         partition, segment, paths = self._partition, self._segment, self._paths
         operations: list[Operation] = [Rename(path + CLEANED, path + SWAP) for path in paths]
         if set_aside:
-            aside = damaged_path(segment.path, partition.volume.env.wall_ms())
+            aside = partition.volume.aside_path(segment.path)
             operations += Rename(segment.path, aside), Allocate(segment.path, 0)
         operations += partition.begin_swap(group, segment)
         operations += [Rename(path + SWAP, path) for path in paths]

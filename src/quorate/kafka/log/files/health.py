@@ -27,8 +27,7 @@ class LogHealth:
         "credible_epoch",
         "damage",
         "expected_end",
-        "loss_unbounded",
-        "previous_end",
+        "lacks_records",
         "rejoined",
         "set_aside",
         "unresolved",
@@ -42,10 +41,8 @@ class LogHealth:
         """The offset range of the transactions whose markers may have been in a damaged range."""
         self.expected_end = -1
         """If not -1, records were lost from the end, and offsets before this one must not be assigned again."""
-        self.previous_end = 0
-        """The highest end offset before this start of which the loader found evidence."""
-        self.loss_unbounded = False
-        """Whether the loader found that records may be lost even after ``previous_end``."""
+        self.lacks_records = False
+        """Whether the log replaces lost records, and has not been in sync since. The manifest stores this too."""
         self.credible_epoch: int | None = None
         """The last valid leader epoch if the newer ones are corrupt, or None."""
         self.rejoined = False
@@ -86,10 +83,6 @@ class LogHealth:
         logger.error("%s ends at byte %d, offset %d, but %s", segment.path, segment.size, end, reason)
         self.expected_end = max(expected_end, end)
 
-    def record_previous_end(self, offset: int, *, loss_unbounded: bool) -> None:
-        """Record the loader's findings about the log's end before this start."""
-        self.previous_end, self.loss_unbounded = offset, loss_unbounded
-
     def distrust_epochs_after(self, epoch: int) -> None:
         """Record that the leader epochs after ``epoch`` are a result of ``damage``."""
         self.credible_epoch = epoch
@@ -114,7 +107,8 @@ class LogHealth:
         return unresolved
 
     def accept_loss(self) -> int:
-        """Clear ``expected_end``, and return its previous value."""
+        """Clear ``lacks_records`` and ``expected_end``, and return the previous value of that offset."""
+        self.lacks_records = False
         expected, self.expected_end = self.expected_end, -1
         return expected
 

@@ -152,6 +152,21 @@ class LogFiles:
         return self.health.damage is not None or self.health.expected_end >= 0 or self.health.rejoined
 
     @property
+    def expected_end(self) -> int:
+        """See ``LogHealth.expected_end``."""
+        return self.health.expected_end
+
+    @property
+    def lost(self) -> bool:
+        """Whether the log is known to end too early, in a way that no power failure explains."""
+        return self.health.lacks_records or self.health.expected_end > self.end_offset
+
+    def caught_up(self) -> None:
+        """Record that the log has all committed records again."""
+        self.health.lacks_records = False
+        self.save_manifest()
+
+    @property
     def repair_offset(self) -> int:
         """The offset from which a repair fetches the leader's records again.
 
@@ -218,6 +233,7 @@ class LogFiles:
                 tuple(summaries),
                 evidence.epochs_from,
                 evidence.rewriting,
+                self.health.lacks_records,
             )
         )
 

@@ -23,7 +23,7 @@ logger = getLogger(__name__)
 
 def salvage(log: PartitionLog) -> Steps:
     """Verify the whole log, and rewrite each damaged segment. Nothing else may use the log meanwhile."""
-    if log.health.expected_end >= 0:
+    if log.health.expected_end >= 0 or log.lost:
         log.accept_loss()
     if log.segments.active.size:
         log.roll(log.end_offset)

@@ -8,7 +8,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, produce, values
 
 from quorate.common.disk import Truncate, Write
-from quorate.kafka.log.file_names import LOG, path_of
+from quorate.kafka.log.file_names import LOG, parse_future, path_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.replication import log_dirs
 
@@ -130,6 +130,7 @@ def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.Mon
     nodes.kill(1)
     nodes.start(1)
     nodes.serve()
+    nodes.advance(1)  # A copy whose source is deleted gets its name.
     client = Client(nodes, 1)
     assert read_numbers(client) == [*map(str, range(30))]
     assert [0 in rows for rows in describe_log_dirs(client).values()].count(True) == 1
@@ -138,10 +139,10 @@ def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize(
     ("torn", "copied", "lost"),
-    [("copy", 6, False), ("source", 6, False), ("source", 4, True)],
+    [("copy", 6, False), ("source", 6, True), ("source", 4, True)],
     ids=["copy", "source with a full copy", "source with a partial copy"],
 )
-def test_power_loss_during_a_move_is_a_loss_only_if_both_logs_lack_records(
+def test_power_loss_during_a_move_keeps_the_source_and_reports_a_longer_copy(
     torn: str, copied: int, lost: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     nodes, client = start_node()
@@ -153,17 +154,21 @@ def test_power_loss_during_a_move_is_a_loss_only_if_both_logs_lack_records(
     source = next(path for path in DIRECTORIES if path != target)
     segment = path_of("t-0", 0, LOG)
     assert move(client, target) == 0
-    nodes.until(lambda: nodes.files(1, target).exists(segment) and nodes.files(1, target).size(segment) > 0)
+    files = nodes.files(1, target)
+    nodes.until(lambda: any(map(parse_future, files.list(""))))
+    copy = path_of(next(filter(parse_future, files.list(""))), 0, LOG)
+    nodes.until(lambda: files.exists(copy) and files.size(copy) > 0)
     nodes.kill(1)
-    nodes.files(1, target).execute(Truncate(segment, copied * len(data)))
+    files.execute(Truncate(copy, copied * len(data)))
     if torn == "copy":  # A page in the middle was not written.
-        nodes.files(1, target).execute(Write(segment, 4096, [bytes(4096)]))
+        files.execute(Write(copy, 4096, [bytes(4096)]))
     else:
         nodes.files(1, source).execute(Truncate(segment, 2 * len(data)))
     nodes.start(1)
     nodes.serve()
     nodes.advance(1)
-    assert len(values(fetch(Client(nodes, 1), "t", 0)["records"])) == copied
+    assert len(values(fetch(Client(nodes, 1), "t", 0)["records"])) == (2 if lost else 6)
+    assert bool(nodes.nodes[1].health().cluster_problems) == lost
     assert ("no replica has the lost records" in caplog.text) == lost
 
 
@@ -286,6 +291,6 @@ def test_clean_shutdown_during_a_move_leaves_no_copy(monkeypatch: pytest.MonkeyP
     target = other_directory(client)
     assert move(client, target) == 0
     nodes.advance(1)
-    assert "t-0" in nodes.files(1, target).list("")
+    assert any(map(parse_future, nodes.files(1, target).list("")))
     nodes.stop(1)
-    assert "t-0" not in nodes.files(1, target).list("")
+    assert not any(map(parse_future, nodes.files(1, target).list("")))
