@@ -17,6 +17,7 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.disk import Sync, Write
+from quorate.common.names import no_dns
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul import config as configuration
 from quorate.consul.server.state import State
@@ -52,6 +53,8 @@ class _Process(DelegatingEnvironment):
     """A simulated environment with what ``ServerPart`` uses of a real process."""
 
     loop = None
+
+    resolve = staticmethod(no_dns)
 
     def __init__(self, env: SimulatedEnvironment, end: Callable[[int], None]) -> None:
         super().__init__(env)

@@ -76,14 +76,14 @@ class KeptOptions:
 
     def update(self, settings: Mapping[str, Mapping[str, str]], security: Mapping[str, Any]) -> str:
         """Add the options of this start. Return lines that list the older ones, and those that will not be kept."""
-        given = {f"{service}.{key}": value for service, values in settings.items() for key, value in values.items()}
-        older = [up_options.shown(name, value) for name, value in self.settings.items() if name not in given]
+        overrides = {f"{service}.{key}": value for service, values in settings.items() for key, value in values.items()}
+        older = [up_options.shown(name, value) for name, value in self.settings.items() if name not in overrides]
         older += [_SECURITY + name for name in self.security if name not in security]
-        self.settings |= given
+        self.settings |= overrides
         self.security |= security
         lines = [f"kept in {self.path}, until --set or --unset: {', '.join(older)}\n"] if older else []
         return "".join(
-            lines + [f"--set {name} applies only to this start\n" for name in given if _NOT_KEPT.fullmatch(name)]
+            lines + [f"--set {name} applies only to this start\n" for name in overrides if _NOT_KEPT.fullmatch(name)]
         )
 
     def by_service(self) -> dict[str, dict[str, str]]:

@@ -209,9 +209,9 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
 
 def _options(arguments: argparse.Namespace, kept: KeptOptions, started: list[str]) -> ClusterOptions:
     """Add the command line's options to ``kept``, and return those that apply to this start. Raises UsageError."""
-    given, hosts = up_options.settings(arguments, started), up_options.hosts(arguments)
+    settings, hosts = up_options.settings(arguments, started), up_options.hosts(arguments)
     tables = read_tables(arguments.security, started) if arguments.security else {}
-    notes = kept.drop(arguments.unset) + kept.update(given, tables)
+    notes = kept.drop(arguments.unset) + kept.update(settings, tables)
     if not arguments.temporary:
         sys.stderr.write(notes)
     options = ClusterOptions(kept.by_service(), *hosts)

@@ -1,4 +1,4 @@
-"""What the folders of the Redis servers show: which of them have data, and which master each one followed last.
+"""Reads the folders of the Redis servers: which of them have data, and which master each one followed last.
 
 Servers are identified by their present ports.
 """
