@@ -59,6 +59,7 @@ class _Process(DelegatingEnvironment):
     def __init__(self, env: SimulatedEnvironment, end: Callable[[int], None]) -> None:
         super().__init__(env)
         self.advancing: list[object] = []
+        self.cache_resets: list[object] = []
         self.advanced: list[object] = []
         self.end = end
 
