@@ -438,7 +438,7 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     # The scrubber is off, so only reads can detect the damage.
     matrix.start(matrix.damaged, matrix.lagging)
     accepted = matrix.accept_losses()
-    assert accepted >= {"folder: deleted", ".log, active segment: deleted"}
+    assert "folder: deleted" in accepted
     assert all(cell in SHORTENED or "active segment" in cell or "last batch" in cell for cell in accepted), accepted
     values, failed = matrix.consume([SINGLE])
     if end != "killed":

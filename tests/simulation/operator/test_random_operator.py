@@ -45,6 +45,19 @@ def test_status_is_red_until_a_replaced_disk_has_the_data(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
+def test_store_is_founded_only_once(tmp_path: Path) -> None:
+    store = Store(tmp_path, VirtualSystem())
+    with Operator(store) as operator:
+        operator.replay("stop 1; stop 2; stop 3")
+        for node in (1, 2):
+            for path in store.machine(node).rglob("*"):
+                if path.is_file() and path.name != "quorate.identity":
+                    path.unlink()
+        operator.replay("start 1; start 2")
+        assert store.wait(lambda: "the cluster that it joins" in store.output(1))
+
+
+@pytest.mark.slow
 def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:

@@ -77,6 +77,7 @@ class Servers(Driver):
     def copy(self, root: Path) -> Self:
         other = copy.copy(self)
         other.root, other.members, other._is_copy = root, list(self.members), True
+        other.omitted = set()
         other._reset()
         other.configure()
         return other

@@ -99,9 +99,9 @@ class LogDirManager:
             for key, found in directory.logs.items():
                 if found.is_future or not found.end_offset or directory.offline:
                     continue
-                place = f"{path}/{found.folder} (offsets {found.start_offset} to {found.end_offset})"
-                if (first := seen.setdefault((key, found.topic_id), place)) != place:
-                    pairs.append(f"{first} and {place}")
+                description = f"{path}/{found.folder} (offsets {found.start_offset} to {found.end_offset})"
+                if (first := seen.setdefault((key, found.topic_id), description)) != description:
+                    pairs.append(f"{first} and {description}")
         if pairs:
             raise UsageError(
                 f"duplicate log directories, expected one for each partition: {'; '.join(pairs)}."
