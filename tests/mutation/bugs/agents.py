@@ -63,6 +63,7 @@ def _keep_the_server(self: ServerPool) -> None:
     self._round = Round.ALL_SERVERS
     for server in [self.current] if self.current and self.known else list(self._servers.values()):
         self._probe(server)
+    self._resolve_seeds()
 
 
 def _always_repeatable(self: Any, request: Request, respond: Callable[[Response], None], _: bool, grace: int) -> None:

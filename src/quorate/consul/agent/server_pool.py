@@ -250,6 +250,9 @@ class ServerPool:
         self._env.random.shuffle(servers)
         for server in servers:
             self._probe(server)
+        self._resolve_seeds()
+
+    def _resolve_seeds(self) -> None:
         for seed in [seed for seed in self._seeds if seed not in self._resolving]:
             self._resolving.add(seed)
             expand(self._resolve, seed, partial(self._resolved, seed))
