@@ -32,7 +32,8 @@ def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
 
     async def attempt(target: ClientTarget) -> QuorateError | None:
         try:
-            await _TRIALS[target.service](target)
+            if target.service in _TRIALS:
+                await _TRIALS[target.service](target)
         except QuorateError as error:
             return error
         return None

@@ -34,7 +34,7 @@ def folders(data_disk: Disk) -> list[str]:
     return [name for name in data_disk.list("") if name.startswith(PREFIX) and name != _UNFINISHED]
 
 
-def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str, requested: bool) -> Iterator[Step]:
+def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str, restores: bool) -> Iterator[Step]:
     """Yield the steps that copy the history into ``folder``, reading one piece for each. Raises StorageError."""
     names = [name for name in data_disk.list(FOLDER) if zxid_of(name, SNAPSHOT_PREFIX) >= max(snapshot_zxid, 0)]
     logs = [path for _, path in files_from(log_files(log_disk), snapshot_zxid + 1)]
@@ -51,7 +51,7 @@ def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: st
                 yield data_disk, [Write(target, offset, [piece])]
             offset += len(piece)
         yield data_disk, [Sync(target)]
-    if not requested:
+    if not restores:
         marker = f"{_UNFINISHED}/{MARKER}"
         yield data_disk, [Write(marker, 0, [b""]), Sync(marker), Sync(_UNFINISHED)]
     yield data_disk, [Sync(inner), Rename(_UNFINISHED, folder), Sync("")]

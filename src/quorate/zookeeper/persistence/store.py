@@ -383,7 +383,7 @@ class Store:
         """Return the names of the folders with a history that was set aside, and that no operator has looked at."""
         return [name for name in self._set_aside_folders if self._data_disk.exists(f"{name}/{set_aside.MARKER}")]
 
-    def _set_aside(self, requested: bool, finished: Done) -> None:
+    def _set_aside(self, restores: bool, finished: Done) -> None:
         self._cancel_snapshot()
         folder = set_aside.unused_folder(self._data_disk, self._txn_log.last_zxid)
         self._set_aside_folders.append(folder)
@@ -394,7 +394,7 @@ class Store:
             remedy = f"The history is unchanged; make room for its copy in {shown}, and start the member again"
             finished(None if error is None else StorageError(f"{error}. {remedy}"))
 
-        steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder, requested)
+        steps = set_aside.copy_history(self._log_disk, self._data_disk, self.snapshot_zxid, folder, restores)
         self._after_flush(partial(self._copy, steps, copied), finished)
 
     def _copy(self, steps: Iterator[Step], finished: Done) -> None:
