@@ -180,3 +180,16 @@ def test_only_unexplained_files_that_were_set_aside_are_a_problem(cause: str, mo
         assert "move or delete them" in problems(nodes)
         files.discard(next(name for name in files.list("") if name.endswith(STRAY)))
     assert not problems(nodes)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=() if seed < 8 else pytest.mark.soak) for seed in range(80)])
+def test_power_failure_needs_no_operator(seed: int) -> None:
+    nodes = start_cluster(1, brokers=1, seed=seed, replica_high_watermark_checkpoint_interval_ms=500)
+    create_filled_topic(nodes, [2], configs={"segment.ms": "1" if seed % 2 else str(1 << 50)})
+    for _ in range(4):
+        produce(Client(nodes, 2), "t", batch("x" * 5000))
+    nodes.advance(1)
+    nodes.kill(2)
+    nodes.files(2).lose_power()
+    restart(nodes, 2)
+    assert (write(nodes), problems(nodes)) == (ErrorCode.NONE, "")
