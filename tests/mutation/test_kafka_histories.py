@@ -24,7 +24,7 @@ BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     "any-journal-is-imported": (
         Patch(member, "is_imported", lambda disk, epoch: bool(disk.list(""))),
         imports.test_controllers_may_start_alone_and_apache_may_run_in_between,
-        r"\[\] == \['t1', 't2'\]",
+        "the condition was not met",
     ),
     "copy-dials-the-original": (
         Patch(ControllerHost, "dialled", Host.dialled),

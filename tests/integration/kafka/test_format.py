@@ -50,7 +50,7 @@ def refusal(node: Node) -> str:
 
 def follow(message: str) -> None:
     """Run the only command in a message."""
-    (command,) = re.findall(r"`quorate (.*?)`", message)
+    (command,) = re.findall(r"`quorate (format .*?)`", message)
     subprocess.run([sys.executable, "-m", "quorate", *shlex.split(command)], check=True, timeout=TIMEOUT_S)
 
 

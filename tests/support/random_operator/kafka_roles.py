@@ -12,10 +12,10 @@ _METADATA = "__cluster_metadata-0"
 
 
 class KafkaRoles(Kafka):
-    """At first, member 1 is the only controller. The operator never gives up a history, because a broker has it."""
+    """At first, member 1 is the only controller. The operator restores the metadata before it gives up a history."""
 
     first_port = "client"
-    lost_quorum = r"quorate restore kafka-controller|for good"
+    lost_quorum = r"quorate restore kafka-controller|If (the controllers|most voters) [^.]* for good"
 
     def __init__(self, root: Path, system: System, quorum: Quorum) -> None:
         super().__init__(root, system, quorum)
@@ -39,6 +39,15 @@ class KafkaRoles(Kafka):
     def may_lack_a_quorum(self, mistaken: Collection[int]) -> bool:
         return self._has_demoted or not self._listed.isdisjoint(mistaken)
 
+    def write(self, number: int) -> set[str]:
+        """Exemption: a topic that only the controller's node knows is lost with its disk."""
+        items, topic = super().write(number), f"topic-{number:04}"
+
+        def is_copied() -> bool:
+            return all(topic in (self._topics(node) or ()) for node in self.members)
+
+        return items if topic in items and self.wait(is_copied, 1) else items - {topic}
+
     def messages(self, node: int) -> str:
         return super().messages(node).replace("`quorate rejoin", "")
 
@@ -51,3 +60,11 @@ class KafkaRoles(Kafka):
         for folder in folders:
             if not folder.is_relative_to(self.machine(target)) and (folder / "quorate").exists():
                 (folder / "quorate").rename(mkdtemp(prefix="set-aside-", dir=folder))
+        self.restart(target, *(node for node in self.members if node != target))
+        self.settle()
+        # The lost controller's own broker may have used a change that no other broker had fetched.
+        has_conflict = any("the metadata has two histories" in self.output(node) for node in self.members)
+        for node in self.members:
+            self.stop(node)
+        for node in self.members if has_conflict else ():
+            self.run(f"quorate rejoin kafka-broker {self.file(node)}")
