@@ -77,3 +77,37 @@ def test_only_the_largest_histories_lose_values_and_no_read_is_wrong(seed: int) 
             machine = restorer.machine
     machine.store.compact(machine.store.revision)
     assert (machine.store.history_bytes, machine.store.discarded) == (0, {})
+
+
+def test_many_values_are_discarded_in_steps_while_writes_go_on() -> None:
+    store = MvccStore()
+    write(store, b"small", b"1")
+    write(store, b"small", b"2")
+    for value in (bytes(100), None):
+        for key in range(10_000):
+            write(store, b"%d" % key, value)
+    for _ in range(30):
+        before = len(store.discarded)
+        write(store, b"busy", bytes(LIMIT // 32))
+        store.discard_values(LIMIT // 8)
+        assert len(store.discarded) - before <= 2000
+    assert store.history_bytes < LIMIT // 2
+    assert b"small" not in store.discarded
+
+
+@pytest.mark.parametrize("steps", range(1, 6))
+def test_a_compaction_or_a_snapshot_between_the_steps_of_a_discard(steps: int) -> None:
+    store = MvccStore()
+    for value in (b"old", b"new"):
+        for key in range(3000):
+            write(store, b"%d" % key, value)
+    for _ in range(steps):
+        store.discard_values(0)
+    store.compact(4500)
+    while store.reclaimable:
+        store.reclaim()
+    store.discard_values(0)
+    items, discarded = store.pinned(), store.discarded.copy()
+    store.discard_values(0)
+    assert all(item.value or item.key in discarded for item in items)
+    assert not store.discarding

@@ -395,15 +395,19 @@ class KvService:
     def _schedule_background(self) -> None:
         if self._background_scheduled:
             return
-        if self.watches.pending or self.machine.store.reclaimable or (self._replaced and self._replaced[-1].releasable):
+        store = self.machine.store
+        releasable = bool(self._replaced) and self._replaced[-1].releasable
+        if self.watches.pending or store.reclaimable or store.discarding or releasable:
             self._background_scheduled = True
             self.env.call_soon(self._run_background)
 
     def _run_background(self) -> None:
-        """Take one bounded step of reclaiming compacted items, of catching up watches, and of freeing a store."""
+        """Take one bounded step of freeing old items and values, of catching up watches, and of freeing a store."""
         self._background_scheduled = False
         try:
             self.machine.store.reclaim()
+            if self.machine.store.discarding:
+                self.machine.store.discard_values(self._history_bytes // 2)
             self.watches.next_turn(self.machine.store)
             if self._replaced:
                 self._release(self._replaced.pop())

@@ -12,7 +12,7 @@ remain readable at every revision. No command reads an old value, so the members
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from operator import attrgetter
 from typing import Final
 
@@ -21,6 +21,8 @@ from quorate.kv.protocol.items import StoredItem, without_value
 _BLOCK_KEYS_MAX = 1024
 _RECLAIM_CHANGES: Final = 2000
 """The number of compacted changes that one step reclaims."""
+_DISCARD_ITEMS: Final = 2000
+"""The number of keys that one step of ``discard_values`` measures, or of values that it discards."""
 _STEP_ITEMS: Final = 5000
 """The number of items that one step of ``restored`` or ``release`` handles."""
 _RUN_REVISIONS: Final = 16
@@ -104,6 +106,7 @@ class MvccStore:
 
     __slots__ = (
         "_changes",
+        "_discarding",
         "_history",
         "_index",
         "_pinned",
@@ -134,6 +137,8 @@ class MvccStore:
         """A heap of those numbers."""
         self._pinned = False
         """True while a snapshot is being read."""
+        self._discarding: Iterator[bool] | None = None
+        """The remaining steps of ``discard_values``."""
 
     # ---- Changes
 
@@ -278,32 +283,59 @@ class MvccStore:
 
     # ---- Compaction
 
-    def discard_values(self, size: int) -> None:
-        """Reduce ``history_bytes`` to ``size``, unless a snapshot is being read.
+    @property
+    def discarding(self) -> bool:
+        """True if ``discard_values`` has steps left."""
+        return self._discarding is not None
 
-        The key whose old values are the largest in total always loses its oldest one.
+    def discard_values(self, size: int) -> None:
+        """Take a step of freeing the bytes by which the history exceeded ``size`` at the first step.
+
+        The key whose old values are the largest in total always loses its oldest one. A snapshot ends the work.
         """
-        if self._pinned:
-            return
-        largest = [
-            (-sum([len(item.value) for item in history]), history[0].modified, key, 0)
-            for key, history in self._history.items()
-        ]
-        heapify(largest)
-        while self.history_bytes > size:
-            negated_size, _, key, position = heappop(largest)
-            history = self._history[key]
-            while not history[position].value:
-                position += 1
-            item = history[position]
-            history[position] = without_value(item)
-            change = bisect_left(self._changes, (item.modified, key), key=_CHANGE_ORDER)
-            if change < len(self._changes) and self._changes[change] is item:
-                self._changes[change] = history[position]
-            successor = history[position + 1] if position + 1 < len(history) else self.current[key]
-            self.discarded[key] = successor.modified
-            self.history_bytes -= len(item.value)
-            heappush(largest, (negated_size + len(item.value), successor.modified, key, position + 1))
+        if self._discarding is None:
+            self._discarding = self._discard_steps(self.history_bytes - size)
+        if self._pinned or self.history_bytes <= size or not next(self._discarding, False):
+            self._discarding = None
+
+    def _discard_steps(self, excess: int) -> Iterator[bool]:
+        largest: list[tuple[int, int, bytes]] = []
+        count = 0
+        for key in list(self._history):
+            history = self._history.get(key, [])
+            if total := sum([len(item.value) for item in history]):
+                heappush(largest, (-total, history[0].modified, key))
+            count += 1
+            if count % _DISCARD_ITEMS == 0:
+                yield True
+        while largest and excess > 0:
+            negated_total, _, key = heappop(largest)
+            # If no value is left, a compaction has freed them in the meantime.
+            freed = self._discard_oldest(key) or -negated_total
+            excess -= freed
+            if freed < -negated_total:
+                heappush(largest, (negated_total + freed, self.discarded[key], key))
+            count += 1
+            if count % _DISCARD_ITEMS == 0:
+                yield True
+
+    def _discard_oldest(self, key: bytes) -> int:
+        """Discard the oldest value in a key's history. Return its size, or 0 if there is none."""
+        history = self._history.get(key, [])
+        position = bisect_left(history, self.discarded.get(key, 0), key=_MODIFIED)
+        while position < len(history) and not history[position].value:
+            position += 1
+        if position == len(history):
+            return 0
+        item = history[position]
+        history[position] = without_value(item)
+        change = bisect_left(self._changes, (item.modified, key), key=_CHANGE_ORDER)
+        if change < len(self._changes) and self._changes[change] is item:
+            self._changes[change] = history[position]
+        successor = history[position + 1] if position + 1 < len(history) else self.current[key]
+        self.discarded[key] = successor.modified
+        self.history_bytes -= len(item.value)
+        return len(item.value)
 
     def compact(self, revision: int) -> None:
         """Make the revisions before ``revision`` unreadable, and take the first step of ``reclaim``."""
@@ -354,6 +386,7 @@ class MvccStore:
 
     def release(self) -> bool:
         """Free a bounded number of items, and return whether all are freed. The store cannot be read afterwards."""
+        self._discarding = None
         left = _STEP_ITEMS - min(len(self._changes), _STEP_ITEMS)
         del self._changes[-_STEP_ITEMS:]
         while left > 0:
