@@ -92,11 +92,12 @@ def find(folder: str) -> str:
     """Return the path of a Redis or Valkey server. Raises UsageError if there is none.
 
     The executable that wrote the data in ``folder`` is preferred, because another one may be unable to read it.
+    It must still be installed, because the folder may be a stranger's.
     """
     note = os.path.join(folder, _NOTE)
     with contextlib.suppress(OSError), open(note, encoding="utf-8", errors="surrogateescape") as file:
         before = file.read().strip()
-        if os.access(before, os.X_OK):
+        if before in _programs():
             return before
     for path in _programs():
         if path is not None:
@@ -111,7 +112,7 @@ def find(folder: str) -> str:
 
 def _programs() -> Iterator[str | None]:
     beside_python = os.path.dirname(sys.executable)
-    yield from map(shutil.which, _PROGRAMS)
+    yield from (shutil.which(name, path=path) for name in _PROGRAMS for path in os.get_exec_path())
     yield from [shutil.which(name, path=beside_python) for name in _PROGRAMS]
     package = find_spec(_PACKAGE)
     for folder in (package.submodule_search_locations or ()) if package is not None else ():

@@ -24,15 +24,18 @@ def _folders(layout: MemberLayout) -> dict[int, Path]:
     return {ports["server"]: root / str(number) for number, ports in enumerate(layout.platform["redis"], 1)}
 
 
-def followed(layout: MemberLayout) -> dict[int, int]:
-    """Return the master in each server's file, the newest file first. A failover rewrites these files."""
+def followed(layout: MemberLayout, after_ns: int = -1) -> dict[int, int]:
+    """Return the master in each server's file, the newest file first. A failover rewrites these files.
+
+    Only the files that were written after the time ``after_ns`` count.
+    """
     found = []
     for port, folder in _folders(layout).items():
         with suppress(OSError):
             line = _REPLICAOF.search((folder / FILE).read_bytes())
             master = layout.moved.get(int(line[1]), int(line[1])) if line else port
             found.append((-(folder / FILE).stat().st_mtime_ns, port, master))
-    return {port: master for _, port, master in sorted(found)}
+    return {port: master for negated_time, port, master in sorted(found) if -negated_time > after_ns}
 
 
 def with_data(layout: MemberLayout) -> list[int]:

@@ -38,6 +38,8 @@ STATE_FILE = "state.conf"
 _ADDRESS = r"(?m)^(sentinel (?:monitor|known-replica|known-sentinel) {}) \S+ (\d+)"
 _MONITOR = r"(?m)^sentinel monitor ({}) \S+ (\d+) (\d+)"
 _EPOCH = r"(?m)^sentinel config-epoch {} (\d+)$"
+_KEPT_LINE = re.compile(r"#|\n|loglevel |user |sentinel (?!\S*script)[a-z-]+ ")
+"""The lines of a state that outlast a start. None can name a program, because the folder may be a stranger's."""
 _MASTER_INFO_LINE = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
 _MAX_MASTER_NAMES = 2
 _MASTERS = StatusProbe(
@@ -140,12 +142,13 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) ->
     monitor = re.search(_MONITOR.format(r"\S+"), before)
     if "quorum" in overrides or (monitor and monitor[3] != quorum):
         state = re.sub(_MONITOR.format(name), lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
-    state = "".join(line for line in state.splitlines(True) if _name(line) not in changed - {"monitor"})
-    last = last_master(layout)
+    lines = filter(_KEPT_LINE.match, state.splitlines(True))
+    state = "".join(line for line in lines if _name(line) not in changed - {"monitor"})
+    last, _ = _saved_master(layout)
 
     def readdress(found: re.Match[str]) -> str:
         port = layout.moved.get(int(found[2]), int(found[2]))
-        # A master that has lost its data changes places with its successor.
+        # A master that has lost its data or its role changes places with its successor.
         port = {last: master, master: last}.get(port, port)
         return f"{found[1]} {layout.options.host_ip} {port}"
 
@@ -171,26 +174,42 @@ def elected(layout: MemberLayout) -> int:
 
 
 def last_master(layout: MemberLayout) -> int:
-    """Return the master's port in the sentinels' files, or else in the servers' files, or else the first server's."""
+    """Return the port of the last master. The sentinels' files lack a failover if they could not be written."""
+    saved, saved_ns = _saved_master(layout)
+    later = list(redis_folders.followed(layout, saved_ns).values())
+    servers = [ports["server"] for ports in layout.platform["redis"]]
+    # A failover rewrites the files of all servers but the failed master.
+    named = [port for port in (saved, *servers) if 2 * later.count(port) >= len(servers)]
+    return named[0] if named else saved
+
+
+def _saved_master(layout: MemberLayout) -> tuple[int, int]:
+    """Return the master's port in the sentinels' files, or else in the servers' files, or else the first server's.
+
+    The second value is the time of the sentinel's file in nanoseconds, or 0.
+    """
     found, name = [], re.escape(master_name(layout.options))
     for number in range(1, len(layout.platform["sentinel"]) + 1):
         state = _state(layout, number)
         monitor, epoch = re.search(_MONITOR.format(name), state), re.search(_EPOCH.format(name), state)
         if monitor and epoch:
-            port = int(monitor[2])
-            found.append((int(epoch[1]), layout.moved.get(port, port)))
+            port, saved_ns = int(monitor[2]), os.stat(_path(layout, number, STATE_FILE)).st_mtime_ns
+            found.append((int(epoch[1]), layout.moved.get(port, port), saved_ns))
     servers = [ports["server"] for ports in layout.platform["redis"]]
-    known = [(epoch, port) for epoch, port in found if port in servers]
+    known = [(epoch, port, saved_ns) for epoch, port, saved_ns in found if port in servers]
     if known:
-        return max(known)[1]
-    return next((port for port in redis_folders.followed(layout).values() if port in servers), servers[0])
+        return max(known)[1:]
+    return next((port for port in redis_folders.followed(layout).values() if port in servers), servers[0]), 0
+
+
+def _path(layout: MemberLayout, number: int, name: str) -> str:
+    return os.path.normpath(os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), name))
 
 
 def _read(layout: MemberLayout, number: int, name: str) -> str:
     """Return the content of one of a sentinel's files, or "" if it does not exist."""
-    path = os.path.normpath(os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), name))
     try:
-        with open(path, encoding="utf-8", errors="surrogateescape") as file:
+        with open(_path(layout, number, name), encoding="utf-8", errors="surrogateescape") as file:
             return file.read()
     except OSError:
         return ""
