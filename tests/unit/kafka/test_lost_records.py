@@ -124,6 +124,77 @@ def test_partial_copy_neither_waits_for_a_stopped_broker_nor_leads_by_itself() -
     assert (read_records(nodes)[0], write(nodes), problems(nodes)) == (RECORDS[0], ErrorCode.NONE, "")
 
 
+def with_a_lagging_follower(replicas: list[int], min_isr: int) -> Nodes:
+    """Return a cluster whose brokers have stopped in reverse order. The last replica lacks the record "new"."""
+    nodes = start_cluster(1, brokers=len(replicas))
+    create_filled_topic(nodes, replicas, configs={"min.insync.replicas": str(min_isr)})
+    nodes.stop(replicas[-1])
+    assert write(nodes) == ErrorCode.NONE
+    for node in reversed(replicas[:-1]):
+        nodes.kill(node)
+        nodes.advance(15)
+    return nodes
+
+
+@pytest.mark.parametrize(
+    ("replicas", "replaced", "kept"),
+    [([2, 3], [2], RECORDS), ([2, 3, 4], [2, 3], RECORDS), ([2, 3, 4], [2, 3, 4], [])],
+    ids=str,
+)
+def test_loss_of_every_in_sync_disk_must_be_accepted(replicas: list[int], replaced: list[int], kept: list[str]) -> None:
+    nodes = with_a_lagging_follower(replicas, len(replicas) - 1)
+    for node in replaced:
+        nodes.mount(node, {})
+    restart(nodes, *replicas)
+    nodes.advance(10)
+    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+    assert not any(node.problem for node in nodes.nodes.values())
+    accept_losses(nodes)
+    assert (read_records(nodes), write(nodes), problems(nodes)) == (kept, ErrorCode.NONE, "")
+
+
+def test_loss_of_fewer_disks_than_min_insync_replicas_needs_no_operator() -> None:
+    nodes = with_a_lagging_follower([2, 3, 4], 2)
+    nodes.mount(2, {})
+    restart(nodes, 2, 3, 4)
+    nodes.advance(10)
+    assert (read_records(nodes), problems(nodes)) == ([*RECORDS, "new"], "")
+
+
+def test_forgotten_volume_of_the_last_in_sync_replica_loses_nothing() -> None:
+    nodes = with_a_lagging_follower([2, 3], 1)
+    volume = nodes.copy_volume(2)
+    nodes.mount(2, {})
+    restart(nodes, 2, 3)
+    nodes.stop(2)
+    nodes.mount(2, volume)
+    restart(nodes, 2)
+    assert (read_records(nodes), problems(nodes)) == ([*RECORDS, "new"], "")
+
+
+def test_one_command_elects_a_replica_and_accepts_its_loss_but_no_later_one() -> None:
+    nodes = with_a_lagging_follower([2, 3], 1)
+    for _ in range(2):
+        nodes.mount(3, {})
+        restart(nodes, 3)
+        nodes.advance(10)
+        assert produce(Client(nodes, 3), "t", batch("new"))["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
+        accept_losses(nodes)
+        nodes.advance(5)
+        assert write(nodes) == ErrorCode.NONE
+        nodes.kill(3)
+
+
+def test_acceptance_passes_to_a_successor_that_has_lost_records_too() -> None:
+    nodes = with_a_lagging_follower([2, 3], 1)
+    nodes.files(3).remove(path_of("t-0", 3, LOG))
+    nodes.mount(2, {})
+    restart(nodes, 2, 3)
+    nodes.advance(10)
+    accept_losses(nodes)
+    assert (partition_state(nodes).leader, write(nodes), problems(nodes)) == (3, ErrorCode.NONE, "")
+
+
 def use_coordinator(nodes: Nodes, topic: str) -> int:
     """Make the coordinator write a record, and return the error code."""
     client = Client(nodes, 1)

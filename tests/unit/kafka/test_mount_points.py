@@ -49,7 +49,7 @@ def test_records_of_neither_copy_are_erased(
     for broker in unmounted:
         nodes.mount(broker, {})
     restart(nodes, 2, 3)
-    if len(unmounted) > 1:
+    if 2 in unmounted:
         nodes.advance(10)
         accept_losses(nodes)
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
@@ -82,6 +82,7 @@ def test_committed_records_that_a_lagging_leader_lacks_are_set_aside() -> None:
     volume = nodes.copy_volume(2)
     nodes.mount(2, {})
     restart(nodes, 2, 3)
+    accept_losses(nodes)
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
     nodes.stop(2)
     nodes.mount(2, volume)

@@ -90,7 +90,17 @@ def _remove_damaged(
     if not isr and not eligible:
         raise KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
     recovering = lost or (state.recovering and broker != state.leader)
-    new = builder.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
+    new = builder.change(
+        topic,
+        number,
+        state,
+        rules,
+        isr=isr,
+        recovering=recovering,
+        crashed=(broker,),
+        new_epoch=True,
+        accepts_loss=state.loss_accepted and bool(successor),
+    )
     assert new is not None
     return new
 

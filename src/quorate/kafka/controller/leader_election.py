@@ -40,13 +40,12 @@ def _elect(builder: ResultBuilder, name: str, number: int, kind: int) -> KafkaEr
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}")
     state = topic.partitions[number]
     if kind == UNCLEAN and state.leader >= 0 and state.recovering:
-        # The leader does not serve yet. It takes this change as the operator's acceptance of any loss.
-        builder.change(topic, number, state, builder.rules(topic, state), recovering=False)
+        builder.change(topic, number, state, builder.rules(topic, state), recovering=False, accepts_loss=True)
         return None
     if state.leader == state.replicas[0] if kind == PREFERRED else state.leader >= 0:
         return KafkaError(ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition.")
     rules = builder.rules(topic, state, Election.PREFERRED if kind == PREFERRED else Election.UNCLEAN)
-    if builder.change(topic, number, state, rules) is not None:
+    if builder.change(topic, number, state, rules, accepts_loss=kind == UNCLEAN) is not None:
         return None
     if kind == PREFERRED:
         return KafkaError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, "The preferred leader was not available.")

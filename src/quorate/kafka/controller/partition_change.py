@@ -65,12 +65,13 @@ def change(
     crashed: Collection[int] = (),
     directories: Mapping[int, bytes] | None = None,
     new_epoch: bool = False,
+    accepts_loss: bool = False,
 ) -> PartitionState | None:
     """Return the partition with these target values and all their consequences, or None if nothing changes.
 
     ``crashed`` are brokers that may have lost records, and are no longer eligible. ``directories`` are the new
     directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader epoch even if the leader
-    stays.
+    stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records that are lost.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment(rules.min_isr)
@@ -87,11 +88,11 @@ def change(
     elif not target.isr and not rules.elr:
         # Without the ELR, the last in-sync replica stays in the ISR, because only it may lead.
         target.isr = old.isr
+    # Removing a replica bumps the epoch, so that a leader that has not seen the removal does not trust that replica.
+    epoch = old.leader_epoch + (new_epoch or leader != old.leader or not set(old.replicas) <= set(target.replicas))
     new = PartitionState(
         leader,
-        # Removing a replica bumps the epoch, so that a leader that has not seen the removal does not trust that
-        # replica.
-        old.leader_epoch + (new_epoch or leader != old.leader or not set(old.replicas) <= set(target.replicas)),
+        epoch,
         old.partition_epoch + 1,
         target.isr,
         target.replicas,
@@ -99,6 +100,7 @@ def change(
         removing=target.removing,
         elr=target.elr,
         recovering=unclean or (old.recovering if recovering is None else recovering),
+        accepted_epoch=epoch if accepts_loss and leader != NO_LEADER else old.accepted_epoch,
         last_known_elr=_last_leader(old, leader, target, rules),
         directories=_directories(old, target.replicas, directories or {}, rules),
     )

@@ -28,6 +28,7 @@ class PartitionState:
             watermark.
         last_known_elr: The replicas that were eligible before an unclean shutdown.
         recovering: Whether the leader was elected uncleanly and has not yet reported that it has recovered.
+        accepted_epoch: The last leader epoch for which an operator has accepted a loss of records, or -1.
         directories: The log directory id (16 bytes) of each replica, in the order of ``replicas``. Zeros if unknown.
     """
 
@@ -41,8 +42,14 @@ class PartitionState:
     removing: tuple[int, ...] = ()
     elr: tuple[int, ...] = ()
     recovering: bool = False
+    accepted_epoch: int = -1
     last_known_elr: tuple[int, ...] = ()
     directories: tuple[bytes, ...] = ()
+
+    @property
+    def loss_accepted(self) -> bool:
+        """Whether the operator allows this leader to serve without records that are lost."""
+        return self.accepted_epoch == self.leader_epoch
 
     def directory_of(self, broker: int) -> bytes:
         """Return the id of the log directory that holds the broker's replica, or UNASSIGNED."""

@@ -142,6 +142,7 @@ def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
         removing=tuple(message["removing_replicas"]),
         elr=tuple(message.get("eligible_leader_replicas") or ()),
         recovering=message.get("leader_recovery_state", 0) == 1,
+        accepted_epoch=message.get("accepted_epoch", -1),
         last_known_elr=tuple(message.get("last_known_elr") or ()),
         directories=tuple(message.get("directories") or (MIGRATING,) * len(replicas)),
     )
@@ -182,6 +183,7 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         removing=ids("removing_replicas", old.removing),
         elr=ids("eligible_leader_replicas", old.elr),
         recovering=old.recovering if recovery == -1 else recovery == 1,
+        accepted_epoch=max(old.accepted_epoch, message.get("accepted_epoch", -1)),
         last_known_elr=ids("last_known_elr", old.last_known_elr),
         directories=tuple(directories),
     )
@@ -212,6 +214,7 @@ def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Met
         "adding_replicas": list(state.adding),
         "leader": state.leader,
         "leader_recovery_state": int(state.recovering),
+        "accepted_epoch": state.accepted_epoch,
         "leader_epoch": state.leader_epoch,
         "partition_epoch": state.partition_epoch,
         "directories": list(state.directories),
@@ -241,6 +244,8 @@ def change_record(topic_id: bytes, number: int, old: PartitionState, new: Partit
         message["leader"] = new.leader
     if new.recovering != old.recovering:
         message["leader_recovery_state"] = int(new.recovering)
+    if new.accepted_epoch != old.accepted_epoch:
+        message["accepted_epoch"] = new.accepted_epoch
     return "PartitionChangeRecord", message
 
 

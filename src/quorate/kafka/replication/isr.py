@@ -279,6 +279,7 @@ class LeaderState:
                     removing=state.removing,
                     elr=state.elr,
                     recovering=response.recovering,
+                    accepted_epoch=state.accepted_epoch,
                     last_known_elr=state.last_known_elr,
                     directories=state.directories,
                 )

@@ -7,8 +7,8 @@ to the shorter log.
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
 
-If the best log is known to lack records, the partition stays offline. It is ``recovering`` in the metadata meanwhile.
-An unclean election by the operator clears that flag, and so accepts the loss.
+If the best log may lack records that this one has lost, the partition stays offline, and is ``recovering`` in the
+metadata. An unclean election by the operator accepts the loss.
 
 A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
 the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
@@ -24,6 +24,11 @@ def rejoined_epoch(epoch: int) -> int:
     return -3 - epoch
 
 
+def lost_log_start(offset: int) -> int:
+    """Convert between the start offset of a log that has lost records and the value in its Fetch, which is below -1."""
+    return -2 - offset
+
+
 def _rank(epoch: int, end: int) -> tuple[bool, bool, int, int]:
     """Return the sort key of a log among rejoined ones, from the fields of its Fetch."""
     return end > 0, epoch >= -1, max(epoch, rejoined_epoch(epoch)), end
@@ -36,23 +41,30 @@ class UncleanRecovery:
     """
 
     def __init__(self, now: int, broker: int, *, yields_ties: bool = True) -> None:
-        self.accepted = False
-        """Whether the operator has accepted a loss in this leader epoch."""
         self._yields_ties = yields_ties
         self._broker = broker
         self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT
         self._ends: dict[int, tuple[int, int, int]] = {}
         """The last leader epoch, the log end offset and the broker epoch of each follower."""
+        self._lost: dict[int, bool] = {}
+        """Whether each follower has lost records too."""
 
-    def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int) -> None:
+    def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int, lost: bool) -> None:
         """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
+        self._lost[follower] = lost
 
-    def loses_records(self, best: int, log: ReplicaLog) -> bool:
-        """Return whether the log of the broker that ``choose`` has returned is known to lack records."""
+    def loses_records(self, best: int, state: PartitionState, log: ReplicaLog, min_isr: int) -> bool:
+        """Return whether the log of the broker that ``choose`` has returned may lack records that ours has lost."""
         if log.rejoined or not log.lost:
             return False
-        return best == self._broker or self._ends[best][1] < log.expected_end
+        if best == self._broker or self._ends[best][1] < log.expected_end:
+            return True
+        if log.expected_end > log.end_offset or self._ends[best][0] < -1:
+            return False  # It has all that we had, or the operator has chosen a rejoined log.
+        # Our former end is unknown, but this many replicas had each committed record.
+        copies = min(min_isr, len(state.replicas) - len(state.adding))
+        return 1 + sum(self._lost.values()) >= copies
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
@@ -81,7 +93,7 @@ class UncleanRecovery:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:
                 return False  # Its epoch is damaged, or it lacks committed records.
             if (log.damaged or log.lost) and end == own:
-                return self._yields_ties and not self.accepted
+                return self._yields_ties and not state.loss_accepted
             # A shorter log with a higher epoch may belong to an earlier leader, whose successor committed our older
             # records. That is impossible for the last epoch that had a leader. That epoch is two changes back, because
             # an epoch without a leader lies in between.

@@ -1,4 +1,7 @@
-"""Records of __cluster_metadata."""
+"""Records of __cluster_metadata.
+
+Fields with tags from 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags.
+"""
 
 TABLE = """
 AbortTransactionRecord 0-0 flexible 0+ key 25
@@ -75,6 +78,7 @@ PartitionChangeRecord 0-2 flexible 0+ key 5
   directories [uuid] 1+? #8 =null
   eligible_leader_replicas [i32] 2+? #6 =null
   last_known_elr [i32] 2+? #7 =null
+  accepted_epoch i32 #100 =-1
 
 PartitionRecord 0-2 flexible 0+ key 3
   partition_id i32 =-1
@@ -90,6 +94,7 @@ PartitionRecord 0-2 flexible 0+ key 3
   directories [uuid] 1+
   eligible_leader_replicas [i32] 2+? #1 =null
   last_known_elr [i32] 2+? #2 =null
+  accepted_epoch i32 #100 =-1
 
 ProducerIdsRecord 0-0 flexible 0+ key 15
   broker_id i32
