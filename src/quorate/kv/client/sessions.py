@@ -9,7 +9,7 @@ import secrets
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.kv.client.connection import ConnectionLostError
-from quorate.kv.client.errors import LeaseExpiredError, OutcomeUnknownError, RequestRejectedError
+from quorate.kv.client.errors import DeadlineExceededError, LeaseExpiredError, OutcomeUnknownError, RequestRejectedError
 from quorate.kv.client.keepalive import KeepAlive
 from quorate.kv.client.routing import Router
 from quorate.kv.protocol import commands, wire
@@ -31,11 +31,17 @@ class Session:
         self._in_flight: dict[int, None] = {}
         self._opening: asyncio.Task[None] | None = None
 
-    async def _opened(self) -> None:
+    async def _opened(self, operation: str, deadline: float, seconds: float) -> None:
+        """Wait for the session until ``deadline``. The attempt goes on after that, because other calls share it."""
         opening = self._opening
         if opening is None or opening.done():
             opening = self._opening = asyncio.create_task(self._open())
-        await asyncio.shield(opening)
+            # An error is not logged as lost if no call waits for it any more.
+            opening.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.wait([opening], timeout=deadline - asyncio.get_running_loop().time())
+        if not opening.done():
+            raise DeadlineExceededError(operation, seconds, False, "no leader has opened a session")
+        opening.result()
 
     async def _open(self) -> None:
         body = wire.U32.pack(0) + pack_command(
@@ -70,7 +76,7 @@ class Session:
         """Execute a command as ``write`` does, but return the encoded result."""
         if not self.id:
             await self._router.ready(deadline, seconds)
-            await self._opened()
+            await self._opened(operation, deadline, seconds)
         seq = self._next
         self._next += 1
         in_flight = self._in_flight
