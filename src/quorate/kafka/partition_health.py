@@ -1,12 +1,17 @@
 """The problems of partitions that ``quorate status`` reports. It names no user's topic, because it needs no ACL."""
 
 from collections.abc import Collection
+from typing import Final
 
+from quorate.common.time_units import SECOND
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
 from quorate.kafka.replication.replica_manager import ReplicaManager
+
+_WRITE_DELAY_MAX: Final = 10 * SECOND
+"""A disk that takes longer is reported. No client trial can find it, because Kafka has no write without an effect."""
 
 
 def partition_problems(image: MetadataImage, topics: TopicConfigs, node: int) -> list[str]:
@@ -69,7 +74,12 @@ def log_problems(config: ServerConfig, replicas: ReplicaManager, coordinators: C
             " Its log has the cause"
         )
     for path, directory in zip(config.log_dirs, replicas.log_dirs.all, strict=True):
-        if count := directory.set_aside_count():
+        if directory.write_delay > _WRITE_DELAY_MAX:
+            problems.append(
+                f"broker {node} has not completed a write to {path} for {directory.write_delay // SECOND} s."
+                " Check that disk, or stop the broker so that other replicas take over"
+            )
+        elif count := directory.set_aside_count():
             problems.append(
                 f"logs or segments that broker {node} has set aside or found missing: {count}. Its log has the cause."
                 f" Examine *-stray and */*.damaged in {path}, and then move or delete them"

@@ -176,6 +176,11 @@ class LogDirectory:
         """Whether the directory has failed and is no longer used."""
         return self._volume.error is not None
 
+    @property
+    def write_delay(self) -> int:
+        """The value of ``Volume.write_delay``."""
+        return self._volume.write_delay
+
     def set_full(self, full: bool) -> None:
         """Set ``Volume.full``. If that is true when the directory opens, retention runs often until it is false."""
         self._volume.full = full

@@ -8,7 +8,7 @@ The appends of one iteration of the event loop are submitted together, as one wr
 go through the volume too, so that they stay in order with the appends.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
@@ -74,6 +74,8 @@ class Volume:
         """
         self._held: list[tuple[Sequence[Operation], Done]] | None = None
         """The submissions that wait for ``release``, or None if the queue is not held."""
+        self._submitted_at: deque[int] = deque()
+        """The time of each submission that the disk has not completed, oldest first."""
 
     def close(self) -> None:
         """Close the volume. Operations that fail from now on are not reported as a disk failure."""
@@ -111,9 +113,22 @@ class Volume:
 
     def _submit(self, operations: Sequence[Operation], done: Done) -> None:
         if self._held is None:
-            self.disk.submit(operations, done)
+            self.disk.submit(operations, self._timed(done))
         else:
             self._held.append((operations, done))
+
+    def _timed(self, done: Done) -> Done:
+        self._submitted_at.append(self.env.now())
+        return partial(self._completed, done)
+
+    def _completed(self, done: Done, error: StorageError | None) -> None:
+        self._submitted_at.popleft()
+        done(error)
+
+    @property
+    def write_delay(self) -> int:
+        """The time for which the oldest unfinished submission has waited for the disk, or 0."""
+        return self.env.now() - self._submitted_at[0] if self._submitted_at else 0
 
     @property
     def held(self) -> bool:
@@ -128,9 +143,9 @@ class Volume:
     def release(self, first: Sequence[Operation]) -> None:
         """Submit ``first``, and then everything that was submitted since ``hold``."""
         held, self._held = self._held or [], None
-        self.disk.submit(first, self.check)
+        self._submit(first, self.check)
         for operations, done in held:
-            self.disk.submit(operations, done)
+            self._submit(operations, done)
 
     def append_soon(self, log: Appender) -> None:
         """Take the writes of ``log`` after the pending events, or before the next other operation."""
@@ -147,7 +162,8 @@ class Volume:
         if self._held is not None:
             self.submit_appends()
         elif self._appenders:
-            self.disk.execute(*self._take_appends())
+            operations, done = self._take_appends()
+            self.disk.execute(operations, self._timed(done))
 
     def _take_appends(self) -> tuple[list[Operation], Done]:
         logs, self._appenders = self._appenders, []
