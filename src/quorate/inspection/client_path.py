@@ -25,6 +25,8 @@ class ClientTarget(NamedTuple):
     tls: ssl.SSLContext | None
     credentials: Mapping[str, str]
     timeout: float
+    redis_password: str
+    """The password of the Redis servers, which need not be that of their sentinels."""
 
 
 def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
@@ -113,7 +115,7 @@ async def _redis(target: ClientTarget) -> None:
 
     if target.role == "master":
         try:
-            await write(target.credentials.get("password", ""))
+            await write(target.redis_password)
         except AccessDeniedError:
             await write(os.environ.get("REDISCLI_AUTH", ""))
 

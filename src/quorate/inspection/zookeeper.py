@@ -21,7 +21,7 @@ from quorate.inspection.errors import (
     UnreachableError,
     VersionMismatchError,
 )
-from quorate.zookeeper.client import Request, WatchedEvent, requests
+from quorate.zookeeper.client import Reply, Request, WatchedEvent, requests
 from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
@@ -30,11 +30,13 @@ from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
 __all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient", "four_letter_word"]
 
+_LOGIN_REQUIRED: Final = Code.SESSION_CLOSED_REQUIRE_SASL_AUTH
 _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NO_NODE: (NotFoundError, "it does not exist"),
     Code.NODE_EXISTS: (AlreadyExistsError, "it already exists"),
     Code.NO_AUTH: (AccessDeniedError, "the ACL does not permit it"),
     Code.AUTH_FAILED: (AccessDeniedError, "the credentials were rejected"),
+    _LOGIN_REQUIRED: (AccessDeniedError, "the server requires a login"),
     Code.BAD_VERSION: (VersionMismatchError, "it has another version"),
     Code.NOT_EMPTY: (NotEmptyError, "it has children"),
     Code.NO_CHILDREN_FOR_EPHEMERALS: (InspectionError, "its parent is ephemeral"),
@@ -112,6 +114,8 @@ class ZooKeeperClient:
         self._credentials = credentials
         self._timeout = timeout
         self._watchers: list[asyncio.Queue[WatchedEvent]] = []
+        self._first_replies: Future[list[Reply]] = Future()
+        """The reply to the sync with which the latest connection began."""
         timeout_ms = max(int(timeout * 1000), 1)
         self._client = AsyncClient(
             servers,
@@ -139,19 +143,27 @@ class ZooKeeperClient:
 
     def _on_event(self, event: WatchedEvent) -> None:
         if event.state == KeeperState.SYNC_CONNECTED and self._client.connected:
-            # A member that lags still opens a local session. Later requests wait for this sync, whose outcome is
-            # ignored.
-            self._client.submit([requests.sync("/")], Future())
+            # A member that lags still opens a local session. Later requests wait for this sync.
+            self._first_replies = Future()
+            self._client.submit([requests.sync("/")], self._first_replies)
         for events in self._watchers:
             events.put_nowait(event)
+
+    async def _send(self, request: Request) -> Reply:
+        """Send a request once. A server that requires a login says so only in its first reply, and disconnects."""
+        reply = await self._client.send(request)
+        first = self._first_replies
+        if reply.unknown and first.done() and not first.exception() and first.result()[0].code == _LOGIN_REQUIRED:
+            return first.result()[0]
+        return reply
 
     async def _call(self, request: Request, action: str) -> Any:
         """Return the value of a request's reply. ``action`` completes "cannot ..."."""
         try:
             async with asyncio.timeout(self._timeout):
-                reply = await self._client.send(request)
+                reply = await self._send(request)
                 while reply.unknown and request.op in _READS:
-                    reply = await self._client.send(request)
+                    reply = await self._send(request)
         except AuthFailedError as error:
             raise AccessDeniedError(str(error)) from None
         except NoServerError as error:

@@ -469,3 +469,19 @@ def test_only_the_brokers_of_a_test_lack_the_safeguards(tmp_path: Path, of_a_tes
         assert ("quorate.safeguards=false" in file.read_text()) == of_a_test
     finally:
         running.end(signal.SIGINT)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("service", ["sentinel", "redis"])
+def test_status_gives_redis_its_own_password(service: str, tmp_path: Path) -> None:
+    folder = ("--data-dir", str(tmp_path / "data"))
+    cluster = Up(*folder, "--services", "sentinel=1", f"--set={service}.requirepass=secret", *own_ports(), lines=2)
+    try:
+        cluster.services()
+        command = [sys.executable, "-m", "quorate", "status", *folder, "--wait", "30"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    finally:
+        cluster.process.terminate()
+        cluster.process.communicate()
+    assert done.returncode == 0, done
+    assert "not all tried" not in done.stderr

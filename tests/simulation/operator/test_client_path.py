@@ -1,5 +1,6 @@
 """``quorate status`` fails if a client would, although every member reports that it is healthy."""
 
+import time
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,9 @@ def test_disks_that_hang(cluster: str, tmp_path: Path, monkeypatch: pytest.Monke
     with Operator(driver), monkeypatch.context() as patch:
         assert driver.wait(driver.green)
         patch.setattr(FileDisk, "_next_batch", lambda *_: None)
+        began = time.monotonic()
         assert not driver.green()
+        assert time.monotonic() - began < 3  # The clock is virtual, and --timeout is 1.
         assert "a new client fails" in driver.messages(1)
 
 
@@ -53,3 +56,37 @@ def test_kafka_settings(port: int, replicas: int, problem: str, tmp_path: Path) 
     assert problem in done.stdout
     assert not list(tmp_path.glob("logs/__consumer_offsets-*"))
     assert not kernel.failures
+
+
+@pytest.mark.patches
+def test_kafka_log_directory_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "server.properties"
+    file.write_text(
+        f"{BROKER}log.dirs={tmp_path}/logs\nmetadata.log.dir={tmp_path}/metadata\noffsets.topic.replication.factor=1\n"
+    )
+    submit = FileDisk.submit
+    with Kernel() as kernel, monkeypatch.context() as patch:
+        assert kernel.run(["format", "kafka", str(file), "--new-cluster"]).returncode == 0
+        kernel.spawn(["kafka", str(file)], tmp_path / "log")
+        assert kernel.run(["status", "--wait", "30", "127.0.0.1:9092"]).returncode == 0
+        patch.setattr(FileDisk, "submit", lambda disk, *rest: disk.root.endswith("/logs") or submit(disk, *rest))
+        created = kernel.run(["topic", "create", "orders", "--bootstrap-server", "127.0.0.1:9092"])
+        assert created.returncode == 0, created
+        time.sleep(30)  # The clock is virtual.
+        done = kernel.run(["status", "127.0.0.1:9092"])
+    assert done.returncode == 1
+    assert "has not completed a write" in done.stdout
+
+
+def test_zookeeper_that_requires_a_login_is_healthy(tmp_path: Path) -> None:
+    jaas, file = tmp_path / "jaas.conf", tmp_path / "zoo.cfg"
+    jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="b"; };')
+    file.write_text(
+        f"clientPort=2181\ndataDir={tmp_path}/data\nsessionRequireClientSASLAuth=true\n"
+        "authProvider.sasl=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\n"
+        f"java.security.auth.login.config={jaas}\n"
+    )
+    with Kernel() as kernel:
+        kernel.spawn(["zookeeper", str(file)], tmp_path / "log")
+        done = kernel.run(["status", "--wait", "5", "127.0.0.1:2181"])
+    assert done.returncode == 0, done
