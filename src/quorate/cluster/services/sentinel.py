@@ -170,23 +170,26 @@ def _name(line: str) -> str:
 def elected(layout: MemberLayout) -> int:
     """Return the port of the server that starts as the master: the last one, unless only other servers have data."""
     last, full = last_master(layout), redis_folders.with_data(layout)
-    return last if last in full or not full else full[0]
+    if last in full or not full:
+        return last
+    # A server that has missed the last failover lacks all writes since then, whatever the times of its files are.
+    masters = redis_folders.reconfigured(layout)
+    return next((port for port in full if masters.get(port) == last), full[0])
 
 
 def last_master(layout: MemberLayout) -> int:
     """Return the port of the last master. The sentinels' files lack a failover if they could not be written."""
     saved, saved_ns = _saved_master(layout)
-    later = list(redis_folders.followed(layout, saved_ns).values())
+    later = list(redis_folders.reconfigured(layout, saved_ns).values())
     servers = [ports["server"] for ports in layout.platform["redis"]]
     # A failover rewrites the files of all servers but the failed master.
-    named = [port for port in (saved, *servers) if 2 * later.count(port) >= len(servers)]
-    return named[0] if named else saved
+    return next((port for port in (saved, *servers) if 2 * later.count(port) >= len(servers)), saved)
 
 
 def _saved_master(layout: MemberLayout) -> tuple[int, int]:
     """Return the master's port in the sentinels' files, or else in the servers' files, or else the first server's.
 
-    The second value is the time of the sentinel's file in nanoseconds, or 0.
+    The second value is the time of the sentinel's file in nanoseconds, or 0 if no sentinel has saved a failover.
     """
     found, name = [], re.escape(master_name(layout.options))
     for number in range(1, len(layout.platform["sentinel"]) + 1):
@@ -196,10 +199,11 @@ def _saved_master(layout: MemberLayout) -> tuple[int, int]:
             port, saved_ns = int(monitor[2]), os.stat(_path(layout, number, STATE_FILE)).st_mtime_ns
             found.append((int(epoch[1]), layout.moved.get(port, port), saved_ns))
     servers = [ports["server"] for ports in layout.platform["redis"]]
-    known = [(epoch, port, saved_ns) for epoch, port, saved_ns in found if port in servers]
+    known = [(epoch, port, saved_ns if epoch else 0) for epoch, port, saved_ns in found if port in servers]
     if known:
         return max(known)[1:]
-    return next((port for port in redis_folders.followed(layout).values() if port in servers), servers[0]), 0
+    masters = redis_folders.reconfigured(layout) or redis_folders.followed(layout)
+    return next((port for port in masters.values() if port in servers), servers[0]), 0
 
 
 def _path(layout: MemberLayout, number: int, name: str) -> str:
