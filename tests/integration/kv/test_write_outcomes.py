@@ -1,6 +1,7 @@
 """The outcome that the client reports for a write that got no response."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,8 @@ from tests.support.flaky_proxy import FlakyProxy
 from tests.support.kv_cluster import TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 
-from quorate.kv.client import DeadlineExceededError
+from quorate.common.time_units import SECOND
+from quorate.kv.client import DeadlineExceededError, sessions
 
 
 @pytest.fixture
@@ -47,4 +49,21 @@ def test_unsent_write_is_reported_as_not_applied(proxied: tuple[FlakyProxy, KvCl
             kv.get("k", timeout=1.0)
         with pytest.raises(DeadlineExceededError) as caught:
             kv.put("k", b"after", timeout=1.0)
+        assert not caught.value.maybe_done
+
+
+def test_first_write_outlasts_an_attempt_to_open_its_session(
+    proxied: tuple[FlakyProxy, KvCluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    proxy, cluster = proxied
+    with cluster.client() as kv, ThreadPoolExecutor(1) as pool:
+        assert kv.get("k") is None
+        proxy.chance = 1.0
+        with monkeypatch.context() as patch:
+            patch.setattr(sessions, "_OPEN_TIMEOUT", SECOND // 10)
+            patient = pool.submit(kv.put, "k", b"value")
+            with pytest.raises(DeadlineExceededError) as caught:
+                kv.put("other", b"value", timeout=1.0)
+        proxy.chance = 0.0
+        assert patient.result() == 1
         assert not caught.value.maybe_done

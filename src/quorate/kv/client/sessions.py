@@ -18,6 +18,7 @@ from quorate.kv.protocol.results import Result, unpack_result
 
 TTL = 1 * MINUTE
 _OPEN_TIMEOUT = 10 * SECOND
+"""The limit of one attempt. It is short, because the session's lifetime counts from the start of the attempt."""
 
 
 class Session:
@@ -33,15 +34,17 @@ class Session:
 
     async def _opened(self, operation: str, deadline: float, seconds: float) -> None:
         """Wait for the session until ``deadline``. The attempt goes on after that, because other calls share it."""
-        opening = self._opening
-        if opening is None or opening.done():
-            opening = self._opening = asyncio.create_task(self._open())
-            # An error is not logged as lost if no call waits for it any more.
-            opening.add_done_callback(lambda task: task.cancelled() or task.exception())
-        await asyncio.wait([opening], timeout=deadline - asyncio.get_running_loop().time())
-        if not opening.done():
-            raise DeadlineExceededError(operation, seconds, False, "no leader has opened a session")
-        opening.result()
+        while True:
+            opening = self._opening
+            if opening is None or opening.done():
+                opening = self._opening = asyncio.create_task(self._open())
+                # An error is not logged as lost if no call waits for it any more.
+                opening.add_done_callback(lambda task: task.cancelled() or task.exception())
+            await asyncio.wait([opening], timeout=deadline - asyncio.get_running_loop().time())
+            if not opening.done():
+                raise DeadlineExceededError(operation, seconds, False, "no leader has opened a session")
+            if not isinstance(opening.exception(), DeadlineExceededError):
+                return opening.result()
 
     async def _open(self) -> None:
         body = wire.U32.pack(0) + pack_command(
