@@ -4,6 +4,7 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.support.corruption import flip_bit
 from tests.support.random_operator.clusters import CLUSTERS
 from tests.support.random_operator.model import Operator
 from tests.support.random_operator.virtual import VirtualSystem
@@ -90,3 +91,40 @@ def test_zookeeper_that_requires_a_login_is_healthy(tmp_path: Path) -> None:
         kernel.spawn(["zookeeper", str(file)], tmp_path / "log")
         done = kernel.run(["status", "--wait", "5", "127.0.0.1:2181"])
     assert done.returncode == 0, done
+
+
+def test_damaged_zookeeper_snapshot_is_a_problem_while_it_exists(tmp_path: Path) -> None:
+    file, status = tmp_path / "zoo.cfg", ["status", "--wait", "5", "127.0.0.1:2181"]
+    file.write_text(f"clientPort=2181\ndataDir={tmp_path}/data\n")
+    with Kernel() as kernel:
+        server = kernel.spawn(["zookeeper", str(file)], tmp_path / "log")
+        assert kernel.run(status).returncode == 0  # Its session adds two transactions to the log.
+        server.kill()
+        server.wait()
+        damaged = tmp_path / "data/version-2/snapshot.1"
+        damaged.write_bytes(damaged.with_suffix(".0").read_bytes())
+        flip_bit(damaged, 40)
+        kernel.spawn(["zookeeper", str(file)], tmp_path / "log")
+        done = kernel.run(status)
+        assert done.returncode == 1
+        assert "damaged snapshot dataDir/version-2/snapshot.1" in done.stdout
+        damaged.unlink()
+        assert kernel.run(status).returncode == 0
+
+
+def test_consul_client_is_healthy_only_with_a_server(tmp_path: Path) -> None:
+    def agent(number: int) -> list[str]:
+        flags = f"-node=n{number} -bind=127.0.0.1 -dns-port=-1 -http-port=850{number} -serf-lan-port=830{number}"
+        return ["consul", "agent", f"-data-dir={tmp_path}/{number}", *flags.split()]
+
+    with Kernel() as kernel:
+        server = kernel.spawn([*agent(1), "-server", "-bootstrap-expect=1"], tmp_path / "server.log")
+        kernel.spawn([*agent(2), "-retry-join=127.0.0.1:8301"], tmp_path / "client.log")
+        done = kernel.run(["status", "--wait", "30", "127.0.0.1:8501,127.0.0.1:8502"])
+        assert done.returncode == 0, done
+        assert "127.0.0.1:8502  client" in done.stdout
+        server.kill()
+        time.sleep(30)  # The clock is virtual.
+        done = kernel.run(["status", "127.0.0.1:8502"])
+    assert done.returncode == 1
+    assert "this client agent has no server" in done.stdout

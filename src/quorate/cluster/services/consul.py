@@ -24,7 +24,7 @@ from quorate.common.health import Health
 
 _FILE = "consul.json"
 STATUS_PATH = "/quorate/v1/server"
-"""The path on a server agent's HTTP port that has its role and progress. It needs no token."""
+"""The path on an agent's HTTP port that has its role and progress. It needs no token."""
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
@@ -103,7 +103,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
         found = _report(responses)
         role = "" if Health.of(found["health"]).problem else str(found["role"])
-        return role, str(found["node"]), str(found["applied"]), str(found["build"])
+        return role, str(found["node"]), str(found.get("applied", "-")), str(found["build"])
     except (ValueError, KeyError, TypeError):
         return None
 

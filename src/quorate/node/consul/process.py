@@ -7,8 +7,11 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorate import builds
 from quorate.cluster.services.consul import STATUS_PATH
+from quorate.common import internal_errors
 from quorate.common.environment import Handler
+from quorate.common.health import Health
 from quorate.common.time_units import SECOND
 from quorate.consul import config as configuration
 from quorate.consul.agent.agent import LocalAgent
@@ -45,6 +48,7 @@ log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT: Final = 30 * SECOND
 """Longer than an attempt to leave the cluster."""
+_NO_SERVER: Final = "this client agent has no server that accepts it. Check the servers, retry_join and its log"
 
 
 def run(config: AgentConfig) -> int:
@@ -143,10 +147,15 @@ class AgentProcess:
         return self._intercept(self._http.accept())
 
     def _route(self, request: Request) -> Response | Pending:
-        if request.path == STATUS_PATH and self._server is not None:
-            replaced = self.agent.config.acl != self._loaded.acl
-            return json_response({**self._server.report(), "tokens_replaced": replaced})
+        if request.path == STATUS_PATH:
+            report = self._client_report() if self._server is None else self._server.report()
+            return json_response({**report, "tokens_replaced": self.agent.config.acl != self._loaded.acl})
         return self.agent.route(request)
+
+    def _client_report(self) -> dict[str, object]:
+        problem = "" if self.agent.link.pool.healthy else _NO_SERVER
+        health = Health(problem, internal_errors=internal_errors.repeated())
+        return {"node": self._loaded.node_name, "role": "client", "health": health._asdict(), "build": builds.running()}
 
     def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:
         """Create the HTTP servers and bind the unix sockets. That replaces their files, so it needs the lock."""

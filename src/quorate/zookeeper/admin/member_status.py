@@ -94,6 +94,11 @@ class MemberStatus:
             f" Look at it, and then delete that folder or its file {set_aside.MARKER}"
             for name in member.store.unreviewed()
         ]
+        problems += [
+            f"server.{self._file.my_id} has skipped the damaged snapshot dataDir/{path}, and recovered from its log."
+            " Check the disk, and then delete that file"
+            for path in member.store.damaged_snapshots()
+        ]
         if peer is None:
             return Health(cluster_problems=problems, internal_errors=errors)
         since = member.env.now() - max(_SILENCE_MAX, self._file.tick_time * MILLISECOND)

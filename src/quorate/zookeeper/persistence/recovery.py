@@ -63,6 +63,8 @@ class Recovery:
         data_disk.make_folder(FOLDER)
         self._names = names = data_disk.list(FOLDER)
         self._check_folders(log_disk.list(FOLDER))
+        self.damaged_snapshots: list[str] = []
+        """The paths of the snapshots that were skipped as corrupt."""
         installation = pending(names)
         tree, unreadable = self._newest_snapshot() if installation is None else self._installed(installation)
         self.snapshot_zxid = -1 if tree is None else tree.last_zxid
@@ -179,6 +181,7 @@ class Recovery:
             except CorruptionError as error:
                 _log.warning("snapshot skipped: %s", error)
                 unreadable.append(zxid)
+                self.damaged_snapshots.append(path)
         if unreadable:
             name = f"{SNAPSHOT_PREFIX}.{unreadable[0]:x}"
             raise CorruptionError(

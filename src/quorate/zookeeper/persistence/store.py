@@ -166,6 +166,7 @@ class Store:
         self._log_disk = log_disk
         self._data_disk = data_disk
         self._set_aside_folders: list[str] = []
+        self._damaged_snapshots: list[str] = []
         self._env = env
         self._settings = settings
         self._txn_log = TxnLog(log_disk, 0)
@@ -225,6 +226,7 @@ class Store:
         if check is not None:
             check(found, recovered)
         self.snapshot_zxid = found.snapshot_zxid
+        self._damaged_snapshots = found.damaged_snapshots
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
         self._reset_due(size_of(found.tree))
         self._txns_at -= len(found.tail)
@@ -382,6 +384,10 @@ class Store:
     def unreviewed(self) -> list[str]:
         """Return the names of the folders with a history that was set aside, and that no operator has looked at."""
         return [name for name in self._set_aside_folders if self._data_disk.exists(f"{name}/{set_aside.MARKER}")]
+
+    def damaged_snapshots(self) -> list[str]:
+        """Return the paths of the snapshots that recovery has skipped as corrupt, and that still exist."""
+        return [path for path in self._damaged_snapshots if self._data_disk.exists(path)]
 
     def _set_aside(self, restores: bool, finished: Done) -> None:
         self._cancel_snapshot()
@@ -574,6 +580,8 @@ class Store:
 
     def _snapshot_done(self, zxid: int, started_at: int) -> None:
         self.snapshot_zxid = zxid
+        _, replaced = snapshot_paths(zxid, "", self._settings.compression)
+        self._damaged_snapshots = [path for path in self._damaged_snapshots if path != replaced]
         self.snapshots_taken += 1
         self.snapshot_ms = (self._env.now() - started_at) / MILLISECOND
         _log.info("snapshot %#x is on disk, after %.0f ms", zxid, self.snapshot_ms)

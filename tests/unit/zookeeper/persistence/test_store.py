@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.support.corruption import flip_bit
 from tests.unit.zookeeper.persistence.data_dir import (
     FOLDER,
     Power,
@@ -255,6 +256,19 @@ class TestSnapshots:
         (tmp_path / FOLDER / "log.1").unlink()
         with pytest.raises(CorruptionError, match="transactions between 0x0 and 0xb are missing"):
             recover(tmp_path)
+
+    def test_damaged_snapshot_is_reported_until_it_is_replaced(self, tmp_path: Path) -> None:
+        with Session(tmp_path) as session:
+            tree = apply(session.recover().tree, entries(1, 10))
+            session.append(*entries(1, 10))
+            snapshot(session, tree)
+        flip_bit(tmp_path / FOLDER / "snapshot.a", 40)
+        with Session(tmp_path) as session:
+            session.recover()
+            session.settle()
+            assert session.store.damaged_snapshots() == [f"{FOLDER}/snapshot.a"]
+            snapshot(session, tree)
+            assert session.store.damaged_snapshots() == []
 
     def test_unreadable_snapshot_beyond_log_is_corruption(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
