@@ -7,6 +7,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch, produce, produce_result, values
 from tests.unit.kafka.cluster_operations import (
     RECORDS,
+    accept_losses,
     alter_config,
     create_filled_topic,
     delete_topic,
@@ -246,6 +247,7 @@ def records_without(nodes: Nodes, directory: str) -> list[str]:
     nodes.advance(10)
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)
+    accept_losses(nodes)  # The leader could commit records alone.
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
     return read_records(nodes)
 

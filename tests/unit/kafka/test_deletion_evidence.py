@@ -279,8 +279,7 @@ def test_replica_whose_log_is_lost_fetches_it_from_an_eligible_one(lose: Callabl
 @pytest.mark.parametrize("lose", LOSSES)
 def test_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: Callable[[Nodes], None]) -> None:
     nodes = with_a_lost_log(lose, [2, 3], min_isr=1)
-    if lose in (remove_directory, replace_disk):
-        accept_losses(nodes)  # Nothing shows how far the lost log reached.
+    accept_losses(nodes)  # The leader could commit records alone.
     assert (partition_state(nodes).leader, sorted(partition_state(nodes).isr)) == (3, [2, 3])
     assert read_records(nodes) == RECORDS
 

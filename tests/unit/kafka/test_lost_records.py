@@ -128,6 +128,7 @@ def with_a_lagging_follower(replicas: list[int], min_isr: int) -> Nodes:
     """Return a cluster whose brokers have stopped in reverse order. The last replica lacks the record "new"."""
     nodes = start_cluster(1, brokers=len(replicas))
     create_filled_topic(nodes, replicas, configs={"min.insync.replicas": str(min_isr)})
+    nodes.advance(6)  # The high watermark is checkpointed.
     nodes.stop(replicas[-1])
     assert write(nodes) == ErrorCode.NONE
     for node in reversed(replicas[:-1]):
@@ -151,6 +152,51 @@ def test_loss_of_every_in_sync_disk_must_be_accepted(replicas: list[int], replac
     assert not any(node.problem for node in nodes.nodes.values())
     accept_losses(nodes)
     assert (read_records(nodes), write(nodes), problems(nodes)) == (kept, ErrorCode.NONE, "")
+
+
+def test_checkpoint_does_not_prove_that_a_follower_is_complete() -> None:
+    nodes = with_a_lagging_follower([2, 3], 1)
+    nodes.files(2).discard("t-0")
+    restart(nodes, 2, 3)
+    nodes.advance(10)
+    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+
+
+def set_min_isr(nodes: Nodes, count: int) -> None:
+    configs = [{"name": "min.insync.replicas", "config_operation": 0, "value": str(count)}]
+    resources = [{"resource_type": 2, "resource_name": "t", "configs": configs}]
+    response = Client(nodes, 1).request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=resources)
+    assert response["responses"][0]["error_code"] == ErrorCode.NONE
+    nodes.advance(1)
+
+
+@pytest.mark.parametrize("at_first", [1, 2])
+def test_raised_min_insync_replicas_does_not_prove_that_a_follower_is_complete(at_first: int) -> None:
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3], configs={"min.insync.replicas": str(at_first)})
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    bounce(nodes, 3)
+    set_min_isr(nodes, 1)
+    assert write(nodes) == ErrorCode.NONE
+    set_min_isr(nodes, 2)
+    nodes.kill(2)
+    nodes.mount(2, {})
+    nodes.network.heal()
+    restart(nodes, 2)
+    nodes.advance(40)
+    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+
+
+@pytest.mark.parametrize("replaced", [2, 3, 4])
+def test_crash_of_all_in_sync_replicas_with_one_lost_disk_needs_no_operator(replaced: int) -> None:
+    nodes = start_cluster(1, brokers=3)
+    create_filled_topic(nodes, [2, 3, 4], configs={"min.insync.replicas": "2"})
+    for node in (2, 3, 4):
+        nodes.kill(node)
+    nodes.mount(replaced, {})
+    restart(nodes, 2, 3, 4)
+    nodes.advance(10)
+    assert (read_records(nodes), problems(nodes)) == (RECORDS, "")
 
 
 def test_loss_of_fewer_disks_than_min_insync_replicas_needs_no_operator() -> None:

@@ -97,7 +97,7 @@ def _remove_damaged(
         rules,
         isr=isr,
         recovering=recovering,
-        crashed=(broker,),
+        damaged=(broker,),
         new_epoch=True,
         accepts_loss=state.loss_accepted and bool(successor),
     )

@@ -63,20 +63,22 @@ def change(
     removing: Sequence[int] | None = None,
     recovering: bool | None = None,
     crashed: Collection[int] = (),
+    damaged: Collection[int] = (),
     directories: Mapping[int, bytes] | None = None,
     new_epoch: bool = False,
     accepts_loss: bool = False,
 ) -> PartitionState | None:
     """Return the partition with these target values and all their consequences, or None if nothing changes.
 
-    ``crashed`` are brokers that may have lost records, and are no longer eligible. ``directories`` are the new
-    directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader epoch even if the leader
-    stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records that are lost.
+    ``crashed`` are brokers that may have lost records, and ``damaged`` ones that have. Neither stay eligible.
+    ``directories`` are the new directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader
+    epoch even if the leader stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records
+    that are lost.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment(rules.min_isr)
     if rules.elr:
-        target.find_eligible(old, rules.min_isr, crashed)
+        target.find_eligible(old, rules.min_isr, (*crashed, *damaged))
     else:
         target.elr = ()
     leader, unclean = _elect(old, target, rules)
@@ -99,6 +101,7 @@ def change(
         adding=target.adding,
         removing=target.removing,
         elr=target.elr,
+        crashed_elr=_crashed_elr(old, target, rules, damaged),
         recovering=unclean or (old.recovering if recovering is None else recovering),
         accepted_epoch=epoch if accepts_loss and leader != NO_LEADER else old.accepted_epoch,
         last_known_elr=_last_leader(old, leader, target, rules),
@@ -158,6 +161,14 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
             if rules.acceptable(replica):
                 return replica, True
     return NO_LEADER, False
+
+
+def _crashed_elr(old: PartitionState, target: _Target, rules: ChangeRules, damaged: Collection[int]) -> tuple[int, ...]:
+    """Return the replicas that are no longer eligible, although no record was committed without them."""
+    if len(target.isr) >= rules.min_isr or not rules.elr:
+        return ()
+    found = {*old.isr, *old.elr, *old.crashed_elr}.difference(target.isr, target.elr, damaged)
+    return tuple(sorted(found.intersection(target.replicas)))
 
 
 def _last_leader(old: PartitionState, leader: int, target: _Target, rules: ChangeRules) -> tuple[int, ...]:

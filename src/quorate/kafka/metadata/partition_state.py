@@ -26,7 +26,9 @@ class PartitionState:
         removing: The replicas that it removes.
         elr: The eligible leader replicas (KIP-966). They are not in the ISR, but have all records up to the high
             watermark.
-        last_known_elr: The replicas that were eligible before an unclean shutdown.
+        crashed_elr: The replicas that would be in ``elr`` but for an unclean shutdown. Each was given every committed
+            record.
+        last_known_elr: The last leader of a partition that has none.
         recovering: Whether the leader was elected uncleanly and has not yet reported that it has recovered.
         accepted_epoch: The last leader epoch for which an operator has accepted a loss of records, or -1.
         directories: The log directory id (16 bytes) of each replica, in the order of ``replicas``. Zeros if unknown.
@@ -41,6 +43,7 @@ class PartitionState:
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     elr: tuple[int, ...] = ()
+    crashed_elr: tuple[int, ...] = ()
     recovering: bool = False
     accepted_epoch: int = -1
     last_known_elr: tuple[int, ...] = ()

@@ -141,6 +141,7 @@ def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
         adding=tuple(message["adding_replicas"]),
         removing=tuple(message["removing_replicas"]),
         elr=tuple(message.get("eligible_leader_replicas") or ()),
+        crashed_elr=tuple(message.get("crashed_elr", ())),
         recovering=message.get("leader_recovery_state", 0) == 1,
         accepted_epoch=message.get("accepted_epoch", -1),
         last_known_elr=tuple(message.get("last_known_elr") or ()),
@@ -182,6 +183,7 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         adding=ids("adding_replicas", old.adding),
         removing=ids("removing_replicas", old.removing),
         elr=ids("eligible_leader_replicas", old.elr),
+        crashed_elr=ids("crashed_elr", ()),  # A change that omits it, as Apache Kafka's do, clears it.
         recovering=old.recovering if recovery == -1 else recovery == 1,
         accepted_epoch=max(old.accepted_epoch, message.get("accepted_epoch", -1)),
         last_known_elr=ids("last_known_elr", old.last_known_elr),
@@ -215,6 +217,7 @@ def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Met
         "leader": state.leader,
         "leader_recovery_state": int(state.recovering),
         "accepted_epoch": state.accepted_epoch,
+        "crashed_elr": list(state.crashed_elr),
         "leader_epoch": state.leader_epoch,
         "partition_epoch": state.partition_epoch,
         "directories": list(state.directories),
@@ -244,6 +247,8 @@ def change_record(topic_id: bytes, number: int, old: PartitionState, new: Partit
         message["leader"] = new.leader
     if new.recovering != old.recovering:
         message["leader_recovery_state"] = int(new.recovering)
+    if new.crashed_elr:
+        message["crashed_elr"] = list(new.crashed_elr)
     if new.accepted_epoch != old.accepted_epoch:
         message["accepted_epoch"] = new.accepted_epoch
     return "PartitionChangeRecord", message

@@ -278,6 +278,7 @@ class LeaderState:
                     adding=state.adding,
                     removing=state.removing,
                     elr=state.elr,
+                    crashed_elr=state.crashed_elr,
                     recovering=response.recovering,
                     accepted_epoch=state.accepted_epoch,
                     last_known_elr=state.last_known_elr,

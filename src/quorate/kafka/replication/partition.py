@@ -38,7 +38,7 @@ from quorate.kafka.replication.contract import (
     ReplicaLog,
 )
 from quorate.kafka.replication.isr import LeaderState, find_divergence
-from quorate.kafka.replication.unclean_recovery import UncleanRecovery, lost_log_start, rejoined_epoch
+from quorate.kafka.replication.unclean_recovery import UncleanRecovery, rejoined_epoch
 
 
 class Partition:
@@ -172,8 +172,9 @@ class Partition:
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
         log, accepted = self._log, self.settings.unclean or state.loss_accepted
         best = recovery.choose(now, state, log, self._alive, accepted)
-        min_isr = self.settings.min_insync_replicas
-        if best is None or (recovery.loses_records(best, state, log, min_isr) and not accepted):
+        if best is not None and log.lost and not (log.rejoined or accepted):
+            best = recovery.complete_successor(best, state, log)
+        if best is None:
             if log.lost and not (state.recovering or accepted):
                 self._report_damage(state, ((self.broker, -1),), lost=True)
             else:
@@ -331,11 +332,9 @@ class Partition:
                 NOT_LEADER_OR_FOLLOWER if another process has that broker's id, LEADER_NOT_AVAILABLE during an unclean
                 recovery, INCONSISTENT_CLUSTER_ID if the follower's log has rejoined.
         """
-        if lost := log_start < -1:
-            log_start = lost_log_start(log_start)
         if self._recovery is not None and leader_epoch == self.leader_epoch:
             if 0 <= log_start <= fetch_offset:  # A repair fetch does not show the follower's log end.
-                self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch, lost)
+                self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch)
                 self._advance_recovery(now)
             if self._leader_state is None:
                 raise KafkaError(

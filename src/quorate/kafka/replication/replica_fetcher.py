@@ -32,7 +32,6 @@ from quorate.kafka.protocol.replica_fetch import (
 from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
-from quorate.kafka.replication.unclean_recovery import lost_log_start
 from quorate.kafka.timings import FETCH_BACKOFF_MIN
 
 if TYPE_CHECKING:
@@ -251,8 +250,6 @@ class ReplicaFetcher:
                     fetch_state.moved_in = self._sent + 1
                 fetch_state.position = position
                 start = own.missing_head_end() if position.repair else own.start_offset
-                if own.lost and not position.repair:
-                    start = lost_log_start(start)
                 row = (
                     key[1],
                     position.leader_epoch,

@@ -7,7 +7,8 @@ to the shorter log.
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
 
-If the best log may lack records that this one has lost, the partition stays offline, and is ``recovering`` in the
+A leader that knows of a loss gives way only to a replica that was given every committed record (``crashed_elr``). That
+one recovers in the same way. Without such a replica, the partition stays offline, and is ``recovering`` in the
 metadata. An unclean election by the operator accepts the loss.
 
 A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
@@ -22,11 +23,6 @@ from quorate.kafka.timings import UNCLEAN_RECOVERY_TIMEOUT
 def rejoined_epoch(epoch: int) -> int:
     """Convert between the last leader epoch of a rejoined log and the value in its Fetch, which is below -1."""
     return -3 - epoch
-
-
-def lost_log_start(offset: int) -> int:
-    """Convert between the start offset of a log that has lost records and the value in its Fetch, which is below -1."""
-    return -2 - offset
 
 
 def _rank(epoch: int, end: int) -> tuple[bool, bool, int, int]:
@@ -46,25 +42,18 @@ class UncleanRecovery:
         self._deadline = now + UNCLEAN_RECOVERY_TIMEOUT
         self._ends: dict[int, tuple[int, int, int]] = {}
         """The last leader epoch, the log end offset and the broker epoch of each follower."""
-        self._lost: dict[int, bool] = {}
-        """Whether each follower has lost records too."""
 
-    def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int, lost: bool) -> None:
+    def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int) -> None:
         """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
-        self._lost[follower] = lost
 
-    def loses_records(self, best: int, state: PartitionState, log: ReplicaLog, min_isr: int) -> bool:
-        """Return whether the log of the broker that ``choose`` has returned may lack records that ours has lost."""
-        if log.rejoined or not log.lost:
-            return False
+    def complete_successor(self, best: int, state: PartitionState, log: ReplicaLog) -> int | None:
+        """Return the broker that replaces our lost log without the operator, if any. ``best`` is from ``choose``."""
         if best == self._broker or self._ends[best][1] < log.expected_end:
-            return True
-        if log.expected_end > log.end_offset or self._ends[best][0] < -1:
-            return False  # It has all that we had, or the operator has chosen a rejoined log.
-        # Our former end is unknown, but this many replicas had each committed record.
-        copies = min(min_isr, len(state.replicas) - len(state.adding))
-        return 1 + sum(self._lost.values()) >= copies
+            return None  # No replica has the lost records.
+        if self._ends[best][0] < -1:
+            return best  # The operator has chosen a rejoined log.
+        return max(state.crashed_elr, key=self._ends.__getitem__, default=None)
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
