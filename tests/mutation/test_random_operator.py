@@ -8,22 +8,24 @@ from tests.simulation.operator.test_random_operator import replay
 
 from quorate.common.health import Health
 from quorate.consensus.paxos import health
+from quorate.inspection import client_path
+from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log_dir_checks import Survey
 from quorate.zookeeper.server import history_guard
 
 BUGS = {
     "an empty member is healthy": (
-        Patch(health, "Health", lambda *_: Health("")),
+        [Patch(health, "Health", lambda *_: Health("")), Patch(client_path, "_TRIALS", {})],
         ("store", "wipe 1; repair"),
         "the status is green, but member 1 lacks",
     ),
     "a missing log directory is used": (
-        Patch(Survey, "require_formatted", lambda _: None),
+        [Patch(Survey, "require_formatted", lambda _: None), Patch(LogFiles, "lost", False)],
         ("kafka-single", "unmount 1 second; start 1"),
         "do not exist",
     ),
     "a standalone server's history is not compared": (
-        Patch(history_guard, "fork_of", lambda *_: 0),
+        [Patch(history_guard, "fork_of", lambda *_: 0)],
         ("zookeeper-standalone", "edit; start 2; start 3; repair"),
         "the status stays red, and no message has a remedy",
     ),
@@ -32,6 +34,6 @@ BUGS = {
 
 @pytest.mark.parametrize("name", BUGS)
 def test_planted_fault_is_detected(name: str, tmp_path: Path) -> None:
-    bug, (cluster, sequence), symptom = BUGS[name]
-    with patched(bug), pytest.raises(AssertionError, match=symptom):
+    patches, (cluster, sequence), symptom = BUGS[name]
+    with patched(*patches), pytest.raises(AssertionError, match=symptom):
         replay(cluster, sequence, tmp_path)
