@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services import SERVICES, redis, sentinel
-from quorate.errors import QuorateError
+from quorate.errors import QuorateError, UsageError
 
 
 def prepare(folder: DataFolder, service: str, number: int, started: Sequence[str] = ()) -> str:
@@ -19,10 +19,10 @@ def prepare(folder: DataFolder, service: str, number: int, started: Sequence[str
     try:
         must_follow = service == "redis" and redis.would_erase_replicas(layout)
         if must_follow and sentinel.last_master(layout) == layout.ports["server"]:
-            return "it has lost its data, and is still the master. Wait for a failover, or restart `quorate up`"
+            return "it has lost its data, and is still the master. Wait for a failover"
         if must_follow or not os.path.exists(files[number - 1]):
             folder.write_member(service, number, started)
-    except OSError as error:
+    except (OSError, UsageError) as error:
         return f"its folder cannot be prepared: {error}"
     if service in _PREPARE:
         with suppress(QuorateError):  # The member then refuses its directory, and logs the reason.

@@ -224,7 +224,7 @@ class DataFolder:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 
     def write_member(self, service: str, number: int, started: Iterable[str]) -> None:
-        """Write one member's configuration again. Raises OSError."""
+        """Write one member's configuration again. Raises OSError or UsageError."""
         folder = self.member(service, number)
         os.makedirs(folder, exist_ok=True)
         for file, text in SERVICES[service].files(self.layout(service, number, started)).items():

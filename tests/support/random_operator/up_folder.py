@@ -1,6 +1,7 @@
 """A kept folder of ``quorate up`` with Kafka, three Redis servers and their sentinels."""
 
 import os
+import re
 import resource
 import shutil
 import time
@@ -48,7 +49,14 @@ class UpFolder(Deployment):
         process = self._process = self.system.spawn([*command, *options], log)
         self._full = False
         wait_until(lambda: "\nready\n" in log.read_text() or process.poll() is not None, self.system.timeout_s, "ready")
-        assert process.poll() is None, log.read_text()
+        if refusal := re.search(r"These folders have data: (.*)\. Keep", log.read_text()):
+            # Each server has all acknowledged writes.
+            for folder in refusal[1].split(", ")[1:]:
+                shutil.rmtree(folder)
+            log.unlink()
+            self._start(*options)
+        else:
+            assert process.poll() is None, log.read_text()
 
     def close(self) -> None:
         if self._process is not None:

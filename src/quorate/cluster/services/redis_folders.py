@@ -25,32 +25,20 @@ def _folders(layout: MemberLayout) -> dict[int, Path]:
     return {ports["server"]: root / str(number) for number, ports in enumerate(layout.platform["redis"], 1)}
 
 
-def followed(layout: MemberLayout) -> dict[int, int]:
-    """Return the master in each server's file."""
+def followed(layout: MemberLayout, *, rewritten: bool = False) -> dict[int, int]:
+    """Return the master in each server's file, or only in those that a failover has ``rewritten`` since the start."""
     found = {}
     for port, folder in _folders(layout).items():
         with suppress(OSError):
-            line = _REPLICAOF.search((folder / FILE).read_bytes())
-            found[port] = layout.moved.get(int(line[1]), int(line[1])) if line else port
+            text = (folder / FILE).read_bytes()
+            if _REWRITTEN in text or not rewritten:
+                line = _REPLICAOF.search(text)
+                found[port] = layout.moved.get(int(line[1]), int(line[1])) if line else port
     return found
 
 
-def reconfigured(layout: MemberLayout, after_ns: int = -1) -> dict[int, int]:
-    """Return the master of each server that has rewritten its file since the last start, as it does in a failover.
-
-    Only the files that were written after the time ``after_ns`` count, and the newest comes first.
-    """
-    found, folders = [], _folders(layout)
-    for port, master in followed(layout).items():
-        file = folders[port] / FILE
-        with suppress(OSError):
-            if _REWRITTEN in file.read_bytes():
-                found.append((file.stat().st_mtime_ns, port, master))
-    return {port: master for time_ns, port, master in sorted(found, reverse=True) if time_ns > after_ns}
-
-
-def with_data(layout: MemberLayout) -> list[int]:
-    """Return the servers that would load data at their start, the one that has written last first."""
+def with_data(layout: MemberLayout) -> dict[int, Path]:
+    """Return the folder of each server that would load data at its start."""
     settings = {key: value.strip("\"'") for key, value in layout.options.settings.get("redis", {}).items()}
     if settings.get("appendonly", "yes").lower() == "yes":
         name, subfolder = (
@@ -61,13 +49,13 @@ def with_data(layout: MemberLayout) -> list[int]:
     else:
         # Without persistence, a replica's file is only what a full sync has left behind.
         patterns = [settings.get("dbfilename", "dump.rdb")] if settings.get("save") else []
-    found = []
+    found = {}
     for port, folder in _folders(layout).items():
         for path in [folder / name for pattern in patterns for name in glob(pattern, root_dir=folder)]:
             with suppress(FileNotFoundError), path.open("rb") as file:  # A running server replaces its files.
                 if not _is_empty(file.read(_HEAD_BYTES)):
-                    found.append((-path.stat().st_mtime_ns, port))
-    return list(dict.fromkeys(port for _, port in sorted(found)))
+                    found[port] = folder
+    return found
 
 
 def _is_empty(head: bytes) -> bool:

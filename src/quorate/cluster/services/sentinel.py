@@ -26,6 +26,7 @@ from quorate.cluster.services.table import (
     directives_file,
 )
 from quorate.common.health import Health
+from quorate.errors import UsageError
 
 if TYPE_CHECKING:
     from quorate.sentinel.protocol.master_health import MasterHealth
@@ -144,7 +145,7 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) ->
         state = re.sub(_MONITOR.format(name), lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
     lines = filter(_KEPT_LINE.match, state.splitlines(True))
     state = "".join(line for line in lines if _name(line) not in changed - {"monitor"})
-    last, _ = _saved_master(layout)
+    last = _saved_master(layout) or master
 
     def readdress(found: re.Match[str]) -> str:
         port = layout.moved.get(int(found[2]), int(found[2]))
@@ -168,42 +169,48 @@ def _name(line: str) -> str:
 
 
 def elected(layout: MemberLayout) -> int:
-    """Return the port of the server that starts as the master: the last one, unless only other servers have data."""
-    last, full = last_master(layout), redis_folders.with_data(layout)
-    if last in full or not full:
-        return last
-    # A server that has missed the last failover lacks all writes since then, whatever the times of its files are.
-    masters = redis_folders.reconfigured(layout)
-    return next((port for port in full if masters.get(port) == last), full[0])
+    """Return the port of the server that starts as the master: the last one, or else the only one with data.
 
-
-def last_master(layout: MemberLayout) -> int:
-    """Return the port of the last master. The sentinels' files lack a failover if they could not be written."""
-    saved, saved_ns = _saved_master(layout)
-    later = list(redis_folders.reconfigured(layout, saved_ns).values())
-    servers = [ports["server"] for ports in layout.platform["redis"]]
-    # A failover rewrites the files of all servers but the failed master.
-    return next((port for port in (saved, *servers) if 2 * later.count(port) >= len(servers)), saved)
-
-
-def _saved_master(layout: MemberLayout) -> tuple[int, int]:
-    """Return the master's port in the sentinels' files, or else in the servers' files, or else the first server's.
-
-    The second value is the time of the sentinel's file in nanoseconds, or 0 if no sentinel has saved a failover.
+    Raises:
+        UsageError: Several servers could replace it. Their files do not show which of them has all writes.
     """
+    last, full = last_master(layout), redis_folders.with_data(layout)
+    if last is not None and (last in full or not full):
+        return last
+    if len(full) > 1:
+        reason = "the files name different masters" if last is None else "its master has lost its data"
+        raise UsageError(
+            f"Redis cannot start, because {reason}. These folders have data: {', '.join(map(str, full.values()))}."
+            " Keep the one that was written last, and move the others away; it then becomes the master"
+        )
+    return next(iter(full), layout.platform["redis"][0]["server"])
+
+
+def last_master(layout: MemberLayout) -> int | None:
+    """Return the port of the last master, or None if the files leave that open."""
+    servers = [ports["server"] for ports in layout.platform["redis"]]
+    saved, rewritten = _saved_master(layout), redis_folders.followed(layout, rewritten=True)
+    if saved is None:
+        named = set((rewritten or redis_folders.followed(layout)).values()) & set(servers)
+        return named.pop() if len(named) == 1 else None
+    # Sentinels with full disks cannot save a failover. It rewrites the files of all servers but the failed master.
+    masters = list(rewritten.values())
+    last = next((port for port in (saved, *servers) if 2 * masters.count(port) >= len(servers)), saved)
+    return None if rewritten.get(saved, last) != last and last != saved else last
+
+
+def _saved_master(layout: MemberLayout) -> int | None:
+    """Return the port of the master with the highest epoch in the sentinels' files, if any."""
     found, name = [], re.escape(master_name(layout.options))
     for number in range(1, len(layout.platform["sentinel"]) + 1):
         state = _state(layout, number)
         monitor, epoch = re.search(_MONITOR.format(name), state), re.search(_EPOCH.format(name), state)
         if monitor and epoch:
-            port, saved_ns = int(monitor[2]), os.stat(_path(layout, number, STATE_FILE)).st_mtime_ns
-            found.append((int(epoch[1]), layout.moved.get(port, port), saved_ns))
+            port = int(monitor[2])
+            found.append((int(epoch[1]), layout.moved.get(port, port)))
     servers = [ports["server"] for ports in layout.platform["redis"]]
-    known = [(epoch, port, saved_ns if epoch else 0) for epoch, port, saved_ns in found if port in servers]
-    if known:
-        return max(known)[1:]
-    masters = redis_folders.reconfigured(layout) or redis_folders.followed(layout)
-    return next((port for port in masters.values() if port in servers), servers[0]), 0
+    known = [(epoch, port) for epoch, port in found if port in servers]
+    return max(known)[1] if known else None
 
 
 def _path(layout: MemberLayout, number: int, name: str) -> str:
