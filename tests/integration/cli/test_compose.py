@@ -117,6 +117,7 @@ def test_brokers_in_zookeeper_mode_become_one_cluster(translate: Translate, caps
     assert found.port == {"zookeeper/1": 2181, "kafka/1": 9092, "kafka/2": 9094}
     assert found.set["zookeeper"] == {"tickTime": "700", "maxSessionTimeout": "14000"}
     assert found.set["kafka"] == {
+        "quorate.zookeeper.errors": "true",
         "allow.everyone.if.no.acl.found": "true",
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "default.replication.factor": "1",

@@ -202,7 +202,10 @@ def _kafka(container: Container) -> Server | str:
     port, host = _client_listener(container, config) if config.listeners else (0, "")
     addresses, chroot = (old.servers, old.chroot) if old else (config.voters.values(), "")
     peers = _peers(container, [Peer(*address, chroot) for address in addresses])
-    return Server(container, "kafka", port, _kafka_settings(container, found), peers, host, image.initial_topics)
+    own = _kafka_settings(container, found)
+    if old:
+        own.setdefault(server.ZOOKEEPER_ERRORS, "true")
+    return Server(container, "kafka", port, own, peers, host, image.initial_topics)
 
 
 def _zookeeper(container: Container) -> Server | str:

@@ -3,7 +3,8 @@
 All three are served from this broker's metadata image.
 
 With ``auto.create.topics.enable``, a request for a missing topic begins its creation. As in Kafka, the response has
-UNKNOWN_TOPIC_OR_PARTITION, and the client retries.
+UNKNOWN_TOPIC_OR_PARTITION, and the client retries. In ZooKeeper mode it has LEADER_NOT_AVAILABLE, which is the only one
+that KafkaJS retries.
 
 All clients ask for the same partitions, often at the same moment, so their encoded form is cached. It does not depend
 on the principal: the ACL rules filter the topics around it, which are built for each response.
@@ -59,6 +60,7 @@ class MetadataApis:
         self._image = metadata.image
         self._creator = creator
         self._auto_create: bool = config.get("auto.create.topics.enable")
+        self._zookeeper_errors: bool = config.get("quorate.zookeeper.errors")
         self._page_size: int = config.get("max.request.partition.size.limit")
         self._cache: dict[bytes, _CachedPartitions] = {}
         """The partitions by topic id.
@@ -90,12 +92,13 @@ class MetadataApis:
             request.respond({"topics": rows})
             return
         missing = [row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics]
-        self._respond(request, topic_rows)
-        if missing and self._auto_create and message.get("allow_auto_topic_creation", True):
+        creates = bool(missing and self._auto_create and message.get("allow_auto_topic_creation", True))
+        self._respond(request, topic_rows, creates)
+        if creates:
             self._creator.create(missing)
 
-    def _respond(self, request: Request, topic_rows: list[Message] | None) -> None:
-        """Respond with the requested topics, or with all topics if ``topic_rows`` is None."""
+    def _respond(self, request: Request, topic_rows: list[Message] | None, creates: bool = False) -> None:
+        """Respond with the requested topics, or with all for None. With ``creates``, missing ones are being created."""
         image = self._image
         self._trim_cache()
         if topic_rows is None:
@@ -104,6 +107,10 @@ class MetadataApis:
             ]
         else:
             topics = [self._describe_topic_row(request, row) for row in topic_rows]
+        if creates and self._zookeeper_errors:
+            for entry in topics:
+                if entry.get("error_code") == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    entry["error_code"] = ErrorCode.LEADER_NOT_AVAILABLE
         operations = request.message.get("include_cluster_authorized_operations", False)
         request.respond(
             {

@@ -20,13 +20,13 @@ from quorate.kafka.config import (
     zookeeper_mode,
 )
 from quorate.kafka.config.listeners import Listeners
-from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, SAFEGUARDS, ServerConfig
+from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, QUORATE_SWITCHES, ServerConfig
 from quorate.kafka.config.static_settings import StaticSettings
 from quorate.kafka.config.supported import IGNORED_PREFIXES, SUPPORTED_SETTINGS, no_effect
 
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
-_QUORATE_SETTINGS = (METRICS, VALIDATION, SAFEGUARDS, *QUORATE_NUMERIC_SETTINGS)
+_QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_SWITCHES, *QUORATE_NUMERIC_SETTINGS)
 """The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _LISTENER_PREFIX = "listener.name."
 
@@ -88,8 +88,9 @@ def build(
         ignored.add(settings.found[listeners.CONTROLLER_NAMES], reason)
     values = {name: None if _is_secret(name) else value for name, value in settings.values.items()}
     values.update({name: _quorate_number(settings, name) for name in QUORATE_NUMERIC_SETTINGS if name in settings})
-    if SAFEGUARDS in settings:
-        values[SAFEGUARDS] = _choice(settings, SAFEGUARDS, "true", "false") == "true"
+    for name in QUORATE_SWITCHES:
+        if name in settings:
+            values[name] = _choice(settings, name, "true", "false") == "true"
     texts = {name: each.value for name, each in settings.found.items() if name.startswith(security.PREFIXES)}
     try:
         config = ServerConfig(

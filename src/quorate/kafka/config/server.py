@@ -12,6 +12,10 @@ from quorate.kafka.security.login import Login
 PLAINTEXT = "PLAINTEXT"
 SAFEGUARDS = "quorate.safeguards"
 """With ``false``, a broker protects its clients no more than Kafka does (docs/internals/safeguards.md)."""
+ZOOKEEPER_ERRORS = "quorate.zookeeper.errors"
+"""With ``true``, a topic that is being created gets the error code of ZooKeeper mode, whose settings imply this."""
+QUORATE_SWITCHES = {SAFEGUARDS: True, ZOOKEEPER_ERRORS: False}
+"""The boolean settings that only Quorate has, with their defaults."""
 
 QUORATE_NUMERIC_SETTINGS = {
     "quorate.log.recovery.max.bytes": (2 << 30, 0),
@@ -132,8 +136,8 @@ class ServerConfig:
         """
         if name in self.values:
             return self.values[name]
-        if name == SAFEGUARDS:
-            return True
+        if name in QUORATE_SWITCHES:
+            return QUORATE_SWITCHES[name]
         if definitions.LISTENER_LIMIT.fullmatch(name):
             return None
         return (

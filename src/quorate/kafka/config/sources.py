@@ -6,7 +6,7 @@ from quorate.kafka.config import definitions
 from quorate.kafka.config.definitions import BROKER_SOURCE, CLUSTER_SOURCE, DEFAULT_SOURCE, FILE_SOURCE, text
 from quorate.kafka.config.dynamic import needs_restart
 from quorate.kafka.config.security import AUTHORIZER_SETTINGS
-from quorate.kafka.config.server import SAFEGUARDS, Listener, ServerConfig
+from quorate.kafka.config.server import QUORATE_SWITCHES, Listener, ServerConfig
 
 ConfigSynonym = tuple[str, str | None, int]
 """A setting's name, its value, and the code of its source."""
@@ -80,7 +80,7 @@ def _from_file(config: ServerConfig) -> dict[str, str | None]:
         started["controller.listener.names"] = ",".join(each.name for each in config.controller_listeners)
     # Kafka has no definitions for these, so it lists them as secrets.
     started.update({name: None for name in AUTHORIZER_SETTINGS if config.security.is_set("", name)})
-    return {**started, **{name: text(value) for name, value in config.values.items() if name != SAFEGUARDS}}
+    return {**started, **{name: text(value) for name, value in config.values.items() if name not in QUORATE_SWITCHES}}
 
 
 def _address(listener: Listener, address: tuple[str, int]) -> str:

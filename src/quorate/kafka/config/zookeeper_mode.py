@@ -18,7 +18,7 @@ from quorate.kafka.config.listeners import (
     PROTOCOLS,
     VOTERS,
 )
-from quorate.kafka.config.server import PLAINTEXT, ServerConfig
+from quorate.kafka.config.server import PLAINTEXT, ZOOKEEPER_ERRORS, ServerConfig
 
 CONNECT = "zookeeper.connect"
 _LISTENER = "QUORUM"
@@ -100,6 +100,7 @@ class ZooKeeperSettings:
         highest = _INT_MAX if self.broker_id is not None else CONTROLLER_ID_MAX - 1
         self.generated_id = self._number("reserved.broker.max.id", 1000, 0, highest) + 1
         self._replace_old_addresses(ignored)
+        self._found.setdefault(ZOOKEEPER_ERRORS, self.connect._replace(key=ZOOKEEPER_ERRORS, value="true"))
 
     def kraft_settings(self, node_id: int) -> list[Setting]:
         """Return the settings of a node that is the only broker and the only controller."""

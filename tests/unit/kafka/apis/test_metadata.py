@@ -1,7 +1,8 @@
-"""Tests for the cache of encoded partitions in Metadata responses."""
+"""Tests for Metadata responses, and their cache of encoded partitions."""
 
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,12 +10,12 @@ from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client
 
 from quorate.kafka.apis.metadata import MetadataApis
-from quorate.kafka.config.server import Listener, ServerConfig
+from quorate.kafka.config.server import ZOOKEEPER_ERRORS, Listener, ServerConfig
 from quorate.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataImage, TopicImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request
+from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 from quorate.kafka.protocol.messages import complete_response
 
 LISTENERS = ("INSIDE", "OUTSIDE")
@@ -27,14 +28,17 @@ class Bench:
 
     leader = 1
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, zookeeper_errors: bool = False) -> None:
         self.random = Random(seed)
         self.image = MetadataImage("cluster")
         self.suspected: set[int] = set()
         listeners = [Listener(name, "", port) for port, name in enumerate(LISTENERS, 9092)]
         config = ServerConfig(1, listeners=listeners, voters={1: ("one", 9099)}, log_dirs=["/data"])
+        config.values = {ZOOKEEPER_ERRORS: zookeeper_errors}
         source: Any = self
-        self.apis = MetadataApis(config, source, source)
+        self.created: list[str] = []
+        creator: Any = SimpleNamespace(create=self.created.extend)
+        self.apis = MetadataApis(config, source, creator)
         dispatcher = Dispatcher(1, self.image, {})
         dispatcher.add(self.apis.handlers())
         self._server = SocketServer(Clock(), config, dispatcher.run)
@@ -133,3 +137,12 @@ def test_deleted_topics_leave_the_cache() -> None:
         bench.create("a")
         bench.request("INSIDE", Api.METADATA, 12, topics=None)
         assert len(bench.apis._cache) <= 3
+
+
+@pytest.mark.parametrize("zookeeper_errors", [False, True])
+@pytest.mark.parametrize("creates", [False, True])
+def test_error_of_a_topic_that_is_being_created(zookeeper_errors: bool, creates: bool) -> None:
+    bench = Bench(0, zookeeper_errors)
+    (topic,) = bench.request("INSIDE", Api.METADATA, 4, topics=[{"name": "new"}], allow_auto_topic_creation=creates)
+    expected = ErrorCode.LEADER_NOT_AVAILABLE if zookeeper_errors and creates else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert (topic["error_code"], bench.created) == (expected, ["new"] if creates else [])
