@@ -59,8 +59,7 @@ up: bytecode
 	@exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
-	@$(if $(filter paxos zab kafka sentinel registry optimistic,$(ARGS)),,scripts/deps/install demo)
-	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate demo $(ARGS)
+	@exec $(BIN)/quorate demo $(ARGS)
 
 simulate: bytecode
 	@exec $(BIN)/python -m lab simulate $(or $(ARGS),--help)
