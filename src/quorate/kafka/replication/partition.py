@@ -109,7 +109,7 @@ class Partition:
         self.state, self._alive = state, alive
         changed = before is None or state.leader_epoch != before.leader_epoch
         log = self._log
-        if log.lost and not (log.damaged or state.recovering) and self.broker in (*state.isr, *state.elr):
+        if log.lost and not (log.damaged or state.recovering) and self.broker in state.isr + state.elr:
             log.caught_up()
         if changed:
             self.leader_epoch, self.leading = state.leader_epoch, False
