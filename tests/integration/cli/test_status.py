@@ -31,6 +31,8 @@ Node count: 9
 MNTR = "zk_version\t3.8.0\nzk_server_state\tfollower\nzk_watch_count\t5\nzk_global_sessions\t3\nzk_local_sessions\t1\n"
 REFUSED = "mntr is not executed because it is not in the whitelist.\n"
 PLAIN = {"json": False, "members_only": True, "cacert": "", "cert": "", "cert_key": ""}
+"""A fake server cannot serve the client trial."""
+FULL = PLAIN | {"members_only": False}
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
@@ -184,7 +186,7 @@ def test_waits_for_data_folder_to_be_created(
     addresses: list[str] = []
     monkeypatch.setattr("quorate.cli.commands.status.time.sleep", start)
     try:
-        assert status.run(argparse.Namespace(**PLAIN, members=[], data_dir=folder, wait=120.0, timeout=10.0)) == 0
+        assert status.run(argparse.Namespace(**FULL, members=[], data_dir=folder, wait=120.0, timeout=10.0)) == 0
     finally:
         monkeypatch.undo()
         for up in started:
@@ -199,7 +201,7 @@ def test_servers_report_their_own_build(
     folder = str(tmp_path / "data")
     up = Up("--data-dir", folder, "--services", "zookeeper=1,kv=1,kafka=1")
     try:
-        options = PLAIN | {"json": True}
+        options = FULL | {"json": True}
         assert status.run(argparse.Namespace(**options, members=[], data_dir=folder, wait=120.0, timeout=60.0)) == 0
     finally:
         up.end()

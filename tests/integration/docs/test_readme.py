@@ -173,8 +173,7 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     first, *_, last = done.stdout.splitlines()
     assert first.split() == shown.splitlines()[0].split()
-    # The zxid counts the attempts of `status --wait`.
-    assert last.split()[:-1] == shown.splitlines()[-1].split()[:-1]
+    assert last == shown.splitlines()[-1]
 
 
 @pytest.mark.slow
