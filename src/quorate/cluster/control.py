@@ -121,7 +121,7 @@ class ControlServer:
         self._elapsed: dict[str, int] = {}
         """The clock offset that all members have confirmed, by service."""
         self._cache_resets = 0
-        """The number of times that the members were told to drop their cached responses."""
+        """The number of requests to clear the members' response caches."""
         self._held: dict[str, int] = {}
         """The checksum of the fault state that each member's process has confirmed, by member."""
         self._sent: dict[str, bytes] = {}
