@@ -59,7 +59,8 @@ up: bytecode
 	@exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
-	@exec $(BIN)/quorate demo $(ARGS)
+	@$(if $(filter paxos zab kafka sentinel registry optimistic,$(ARGS)),,scripts/deps/install demo)
+	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate demo $(ARGS)
 
 simulate: bytecode
 	@exec $(BIN)/python -m lab simulate $(or $(ARGS),--help)

@@ -1,4 +1,4 @@
-"""The pytest plugin with the fixtures ``kafka``, ``zookeeper``, ``redis_sentinel``, ``kv`` and ``registry``.
+"""The pytest plugin with a fixture for each service, such as ``kafka``, ``zookeeper`` and ``postgres``.
 
 Each test gets an empty, healthy cluster. The cluster of an earlier test is reused if that test passed and left nothing
 behind except data; otherwise a new one is started. The fixtures ``session_kafka`` and so on are separate clusters that
@@ -26,7 +26,16 @@ import pytest
 
 if TYPE_CHECKING:
     from quorate.explore.pytest_run import Reporter
-    from quorate.testing import Cluster, KafkaService, KvService, RegistryService, SentinelService, ZooKeeperService
+    from quorate.testing import (
+        Cluster,
+        KafkaService,
+        KvService,
+        PostgresService,
+        RedisService,
+        RegistryService,
+        SentinelService,
+        ZooKeeperService,
+    )
     from quorate.testing.pool import ClusterPool
     from quorate.testing.specs import Spec
 
@@ -92,6 +101,8 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
         specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
             return specs[service]
+    if service in ("redis", "postgres"):  # They cannot fail over.
+        return spec_of(service, 1)
     nodes = node.config.getini("quorate_nodes")
     if nodes not in ("1", "3", "5"):
         raise UsageError(f"quorate_nodes in pytest's configuration is {nodes!r}, expected 1, 3 or 5")
@@ -225,6 +236,20 @@ def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
     """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``."""
     with _cluster(request, "registry") as cluster:
         yield cluster.registry
+
+
+@pytest.fixture
+def redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
+    """Return one real Redis or Valkey server. ``redis.hosts[0]`` is its host and port."""
+    with _cluster(request, "redis") as cluster:
+        yield cluster.redis
+
+
+@pytest.fixture
+def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
+    """Return one real PostgreSQL server. ``postgres.url`` leads to an empty database."""
+    with _cluster(request, "postgres") as cluster:
+        yield cluster.postgres
 
 
 @pytest.fixture(scope="session")

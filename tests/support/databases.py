@@ -60,6 +60,11 @@ def why_no_postgres() -> str:
     return "" if Postgres.program("postgres") and Postgres.program("initdb") else "PostgreSQL is not installed"
 
 
+def path_with_postgres() -> str:
+    """Return a PATH on which Quorate finds the tests' PostgreSQL, if there is one."""
+    return os.pathsep.join(filter(None, (os.path.dirname(Postgres.program("initdb")), os.environ["PATH"])))
+
+
 def why_no_mariadb() -> str:
     return "" if MariaDB.program("mariadbd") and MariaDB.program("mariadb-install-db") else "MariaDB is not installed"
 

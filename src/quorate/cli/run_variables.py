@@ -61,6 +61,11 @@ def _frameworks(variables: Mapping[str, str]) -> dict[str, str]:
     if _EUREKA in variables and "SPRING_APPLICATION_JSON" not in os.environ:
         # defaultZone is a key of a map, and Spring lowercases a key that it finds only in a variable's name.
         found["SPRING_APPLICATION_JSON"] = f'{{"eureka.client.service-url.defaultZone": "${{{_EUREKA}}}"}}'
+    if "PGHOST" in variables:
+        url = "jdbc:postgresql://{PGHOST}:{PGPORT}/{PGDATABASE}".format_map(variables)
+        found["SPRING_DATASOURCE_URL"] = url
+        found["SPRING_DATASOURCE_USERNAME"] = variables["PGUSER"]
+        found["SPRING_DATASOURCE_PASSWORD"] = variables["PGPASSWORD"]
     scheme = "rediss" if "REDIS_CA_FILE" in variables else "redis"
     if master := variables.get("REDIS_HOSTS", "").partition(",")[0]:
         found["SPRING_DATA_REDIS_HOST"], _, found["SPRING_DATA_REDIS_PORT"] = master.rpartition(":")

@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.cli import up_options
 from quorate.cluster.data_dir import MARKER
+from quorate.cluster.services.postgres import PROGRAM_SETTINGS
 from quorate.errors import UsageError
 from quorate.runtime.disk.atomic_write import replace
 
@@ -20,7 +21,8 @@ FILE = "settings.json"
 _SECURITY = "security."
 _NOT_KEPT = re.compile(
     r"redis\.(loadmodule|enable-.*|pidfile|unixsocket)|sentinel\.(.*script.*|pidfile|unixsocket)"
-    r"|consul\.(enable_(local_)?script_checks|watches|checks?|services?|pid_file|log_file)(\..*)?",
+    r"|consul\.(enable_(local_)?script_checks|watches|checks?|services?|pid_file|log_file)(\..*)?"
+    rf"|postgres\.({'|'.join(PROGRAM_SETTINGS)}|.*_librar(y|ies)|.*_path|.*_directory)",
     re.IGNORECASE,
 )
 """The settings that name a program, let clients name one, or create a file outside the folder."""

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
-from quorate.cluster.services import ALIASES, HOST, SERVICES
+from quorate.cluster.services import ALIASES, HOST, SERVICES, default_services
 from quorate.cluster.services.table import ANY_HOST
 from quorate.common.address import is_host_port
 from quorate.errors import UsageError
@@ -17,7 +17,15 @@ from quorate.runtime.disk.secret_files import hide_arguments
 
 _PARTS = {"registry": ("consul", "zookeeper"), "eureka": ("consul",), "sentinel": ("sentinel", "redis")}
 """The names in ``--services`` that stand for a service and those that it needs."""
-_STANDARD_PORTS = {"kafka": 9092, "zookeeper": 2181, "consul": 8500, "eureka": 8761, "sentinel": 26379, "redis": 6379}
+_STANDARD_PORTS = {
+    "kafka": 9092,
+    "zookeeper": 2181,
+    "consul": 8500,
+    "eureka": 8761,
+    "sentinel": 26379,
+    "redis": 6379,
+    "postgres": 5432,
+}
 _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
@@ -46,9 +54,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--services",
         metavar="NAME[=N],…",
-        default=",".join(SERVICES),
+        default=",".join(default_services()),
         help="the services to start, each with an optional number of members (default: %(default)s); eureka "
-        "starts consul, registry starts consul and zookeeper, and sentinel also starts redis",
+        "starts consul, registry starts consul and zookeeper, sentinel also starts redis, and postgres starts "
+        "an installed PostgreSQL",
     )
     parser.add_argument(
         "--upstream",
@@ -157,7 +166,17 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
             raise UsageError(f"--{option} has no effect, because all services are upstream")
     if proxied and (arguments.bind != HOST or arguments.advertise):
         raise UsageError(f"--bind and --advertise cannot be used with --upstream, whose proxies listen only on {HOST}")
+    if "postgres" in found:
+        _check_postgres(arguments, found["postgres"] or (arguments.nodes if len(found) == 1 else None))
+        found["postgres"] = 1
     return found | dict.fromkeys(proxied)
+
+
+def _check_postgres(arguments: argparse.Namespace, count: int | None) -> None:
+    if count not in (None, 1):
+        raise UsageError(f"postgres has no replicas: expected 1 member, found {count}")
+    if _resolve("--bind", arguments.bind) != HOST:
+        raise UsageError(f"--bind cannot be used with postgres, which listens only on {HOST}")
 
 
 def upstream(arguments: argparse.Namespace) -> dict[str, list[str]]:
@@ -239,6 +258,8 @@ def canonical(name: str, key: str) -> tuple[str, str]:
     """Return the one spelling of a setting's service and key."""
     if name in ALIASES:
         return ALIASES[name], f"eureka.{key}" if name == "eureka" else key
+    if name == "postgres":
+        return name, key.lower().replace("-", "_")
     return name, key.lower() if name in ("sentinel", "redis") else key
 
 

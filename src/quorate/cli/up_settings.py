@@ -22,6 +22,11 @@ _REDIS_TIMEOUT = 1 * MINUTE
 
 def check(service: Service, layout: MemberLayout) -> None:
     """Raise UsageError if the member with this layout would refuse or ignore one of its settings."""
+    if service.name == "postgres":
+        from quorate.cluster.postgres_process import check_settings
+
+        check_settings(layout)
+        return
     with tempfile.TemporaryDirectory(prefix="quorate-") as scratch:
         folder = os.path.join(scratch, service.name, "1")
         os.makedirs(folder)

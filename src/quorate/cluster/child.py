@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from quorate.cluster.launcher import Process
+from quorate.cluster.launcher import Process, launch
 from quorate.cluster.services import StatusProbe
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.runtime.process.sd_notify import ELECTING
@@ -57,6 +57,8 @@ class Child:
         self.address = address
         self.page = page
         self.command = command
+        self.launch = launch
+        """Starts ``command``."""
         self.proxy: list[str] = []
         """For an external program: the command of a process that holds its port and applies the fault rules."""
         self.log = log

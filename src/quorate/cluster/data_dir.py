@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from quorate import __version__
-from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
@@ -112,7 +112,7 @@ class DataFolder:
         Raises:
             UsageError: A port of ``base`` or ``fixed`` is in use, or a service has data from another number of members.
         """
-        counts = self._counts(nodes, dict.fromkeys(SERVICES) if sizes is None else sizes)
+        counts = self._counts(nodes, dict.fromkeys(default_services()) if sizes is None else sizes)
         pinned = self._pinned(fixed or {}, counts)
         messages: list[str] = []
         if base is not None:
@@ -138,7 +138,9 @@ class DataFolder:
         recorded = {name: len(members) for name, members in self.ports.items()}
         usual = nodes or max(recorded.values(), default=_USUAL_NODES)
         counts = {}
-        for name in SERVICES:
+        for name, service in SERVICES.items():
+            if service.optional and name not in sizes and name not in recorded:
+                continue
             explicit_count, before = (sizes[name] or nodes) if name in sizes else None, recorded.get(name)
             if explicit_count and before and explicit_count != before and name in self._used:
                 option = f"--services {name}={before}" if sizes[name] else f"--nodes {before}"
@@ -157,7 +159,7 @@ class DataFolder:
             for endpoint, key in service.endpoints.items():
                 # Of the endpoints that share a port, the first keeps it.
                 owner = next(other for other, shared in service.endpoints.items() if shared == key)
-                for number in range(counts[name]):
+                for number in range(counts.get(name, 0)):
                     port = fixed.get(f"{endpoint}/{number + 1}") or (endpoint in fixed and fixed[endpoint] + number)
                     unused.discard(f"{endpoint}/{number + 1}")
                     if not port:
@@ -198,7 +200,7 @@ class DataFolder:
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 
-    def write(self, started: Iterable[str] = tuple(SERVICES)) -> None:
+    def write(self, started: Iterable[str] = tuple(default_services())) -> None:
         """Write the marker and every member's configuration."""
         started = tuple(started)
         self.mark(started)
@@ -209,8 +211,8 @@ class DataFolder:
             texts = {}
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
-                if self.options.temporary and name not in started:
-                    continue  # It has no later start, which would need the ports that have moved.
+                if (self.options.temporary or service.optional) and name not in started:
+                    continue  # No later start needs its files to learn the ports that have moved.
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
@@ -274,7 +276,7 @@ class DataFolder:
         kept = set(_all_ports(self.ports))
         bind = self.options.bind
         for name, service in SERVICES.items():
-            for number, ports in enumerate(self.ports[name], 1):
+            for number, ports in enumerate(self.ports.get(name, ()), 1):
                 for port in list({**service.ports, **ports}):
                     before = ports.get(port)
                     reason = None if before is None else _unavailable_reason(before, HOST, bind)
@@ -300,7 +302,11 @@ def recorded_ports(path: str) -> Ports:
     ports, started, _ = _recorded(os.path.join(path, MARKER))
     if not ports:
         raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir")
-    return {name: ports.get(name, []) if name in started else [] for name in SERVICES}
+    return {
+        name: ports.get(name, []) if name in started else []
+        for name in SERVICES
+        if name in ports or not SERVICES[name].optional
+    }
 
 
 def log_files(path: str) -> dict[str, str]:
@@ -373,6 +379,7 @@ def _from_base(base: int, counts: Mapping[str, int]) -> Ports:
             {port: base + offset + number for port, offset in service.ports.items()} for number in range(counts[name])
         ]
         for name, service in SERVICES.items()
+        if name in counts
     }
 
 

@@ -180,6 +180,8 @@ class _Server:
 
     def _preload(self, services: list[str]) -> None:
         for name in services:
+            if name == "postgres":
+                continue  # None of its processes is forked.
             if launcher.preload(name if SERVICES[name].program else SERVICES[name].command[2]):
                 for module in ("runtime.net.faults", "faults.interceptor", "cli.up_settings", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")

@@ -30,6 +30,8 @@ def read_tables(file: str, started: Collection[str]) -> dict[str, Any]:
     from quorate.common import toml
 
     tables = toml.load(file)
+    if "postgres" in tables:
+        raise ConfigError("[postgres]: PostgreSQL always has a generated password, and no TLS; remove this table", file)
     for name in tables:
         if name not in started or name == "redis":
             expected = ", ".join(other for other in started if other != "redis")

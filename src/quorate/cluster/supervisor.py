@@ -325,7 +325,7 @@ class Supervisor:
         with open(child.log, "ab") as log, theirs or nullcontext():
             output = log.fileno(), log.fileno()
             try:
-                child.process = launch(child.name, child.command, output, environment, inherited, self._preexec)
+                child.process = child.launch(child.name, child.command, output, environment, inherited, self._preexec)
                 if child.proxy:
                     proxy = launch(f"{child.name} proxy", child.proxy, output, environment, inherited, self._preexec)
                     child.process = Proxied(child.process, proxy)

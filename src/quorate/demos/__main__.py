@@ -9,22 +9,27 @@ import logging
 import os
 import sys
 import traceback
+from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
 
 from quorate.demos.narration import RED, Demo, styled, translate
 from quorate.errors import QuorateError
+from quorate.testing import Cluster
 
 
 def main(result_file: Path) -> int:
     """Run the demo, and return the exit status."""
     settings = json.load(sys.stdin)
-    module = settings.pop("module")
+    module, own_postgres = settings.pop("module"), settings.pop("own_postgres")
     demo = Demo(**settings)
     # The clients would log every connection that a fault breaks.
     logging.disable()
     try:
-        import_module(module).run(demo)
+        with ExitStack() as stack:
+            if own_postgres:
+                demo.postgres = stack.enter_context(Cluster(postgres=1)).postgres.url
+            import_module(module).run(demo)
         status, result = 0, demo.result
     except Exception as error:
         if not isinstance(error, QuorateError):

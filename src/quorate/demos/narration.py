@@ -71,7 +71,7 @@ class Demo:
     Attributes:
         language: One of ``LANGUAGES``.
         id: Eight random characters, for the names of things that the run creates in the user's systems.
-        postgres: The address of the user's PostgreSQL database, or "".
+        postgres: The address of a PostgreSQL database, or "".
         began: The start of the run, in seconds since the Unix epoch.
         result: The text of the last check.
     """

@@ -1,6 +1,6 @@
 """Outbox and inbox: an order is shipped once, although the shop and the consumer die at the worst moments.
 
-The tables are in a schema of the user's PostgreSQL database, which ``quorate demo`` drops afterwards.
+The tables are in a schema of a PostgreSQL database, which ``quorate demo`` drops afterwards.
 """
 
 from contextlib import closing

@@ -51,6 +51,8 @@ class RuleBook:
         ``ancestor`` is the default of that field.
         """
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
+        if fields.get("service") == "postgres":
+            raise UsageError("postgres has no faults per request; kill, stop or pause the member postgres/1 instead")
         service = _choice("service", fields.get("service"), self._services)
         protocol = import_module(f"quorate.faults.protocols.{service}")
         action = _choice("action", fields.get("action"), ACTIONS)

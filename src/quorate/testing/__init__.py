@@ -20,8 +20,9 @@ from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.kafka import KafkaService
 from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
+from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
-from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, ZooKeeper
+from quorate.testing.specs import Kafka, Kv, Postgres, Redis, Registry, Sentinel, ZooKeeper
 from quorate.testing.store import KvService
 from quorate.testing.zookeeper import ZooKeeperService
 
@@ -37,7 +38,10 @@ __all__ = [
     "LoggedRequest",
     "Member",
     "Partition",
+    "Postgres",
+    "PostgresService",
     "Record",
+    "Redis",
     "RedisService",
     "Registry",
     "RegistryService",

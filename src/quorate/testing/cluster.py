@@ -18,8 +18,9 @@ from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.parts import ServiceSet
+from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
-from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
+from quorate.testing.specs import Kafka, Kv, Postgres, Redis, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
 from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
@@ -42,6 +43,8 @@ class Cluster:
         registry: int | Registry = 0,
         sentinel: int | Sentinel = 0,
         kafka: int | Kafka = 0,
+        redis: int | Redis = 0,
+        postgres: int | Postgres = 0,
         data_dir: str | os.PathLike[str] | None = None,
         log_level: Literal["debug", "info", "warning", "error"] = "info",
         fsync: bool = False,
@@ -54,6 +57,8 @@ class Cluster:
             registry: Consul's server agents, which also serve Eureka's API. They also start ZooKeeper, for Curator.
             sentinel: The sentinels. They also start real Redis or Valkey servers: a master and its replicas.
             kafka: The Kafka nodes.
+            redis: Real Redis or Valkey servers without sentinels.
+            postgres: One real PostgreSQL server.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
             log_level: The minimum level in the members' logs. With "debug", they include the messages of Paxos and Zab.
             fsync: Whether the members sync their files even in a temporary directory. With ``data_dir`` they always do.
@@ -61,8 +66,18 @@ class Cluster:
         Raises:
             UsageError: No service was chosen, or an argument is invalid.
         """
+        if redis and sentinel:
+            raise UsageError("sentinel starts its own Redis servers; instead of redis, use Sentinel(redis_nodes=...)")
         # An ensemble that is given replaces the registry's own, so it comes later.
-        arguments = {"kv": kv, "registry": registry, "zookeeper": zookeeper, "sentinel": sentinel, "kafka": kafka}
+        arguments = {
+            "kv": kv,
+            "registry": registry,
+            "zookeeper": zookeeper,
+            "sentinel": sentinel,
+            "kafka": kafka,
+            "redis": redis,
+            "postgres": postgres,
+        }
         specs = [spec_of(name, argument) for name, argument in arguments.items() if argument]
         if not specs:
             raise UsageError(
@@ -154,13 +169,18 @@ class Cluster:
 
     @property
     def redis(self) -> RedisService:
-        """The Redis servers that the sentinels monitor."""
+        """The Redis servers, with or without sentinels."""
         return self._running().get(RedisService)
 
     @property
     def kafka(self) -> KafkaService:
         """The Kafka brokers."""
         return self._running().get(KafkaService)
+
+    @property
+    def postgres(self) -> PostgresService:
+        """The PostgreSQL server."""
+        return self._running().get(PostgresService)
 
     def reset(self) -> None:
         """Delete the data of every service, without a restart."""
@@ -234,7 +254,7 @@ def _options(specs: Mapping[str, Spec]) -> list[str]:
     for name, spec in specs.items():
         if spec.port:
             options += ["--port", f"{name}={spec.port}"]
-        booleans = ("no", "yes") if isinstance(spec, Sentinel) else ("false", "true")
+        booleans = ("no", "yes") if isinstance(spec, Sentinel | Redis) else ("false", "true")
         for key, value in spec.config.items():
             own = key.removeprefix("kv.") if name == "kv" else key
             options += ["--set", f"{name}.{own}={text_of(value, booleans)}"]

@@ -8,6 +8,7 @@ from quorate.testing.blocking_client import BlockingClient
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
+from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Spec
 from quorate.testing.store import KvService
@@ -22,6 +23,7 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "sentinel": SentinelService,
     "redis": RedisService,
     "kafka": KafkaService,
+    "postgres": PostgresService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""
 

@@ -162,7 +162,32 @@ class Sentinel(Spec):
         return self._with_secret(self.password)
 
 
-SPECS: Final[dict[str, type[Spec]]] = {kind.name: kind for kind in (ZooKeeper, Kv, Registry, Sentinel, Kafka)}
+@dataclass(frozen=True, kw_only=True)
+class Redis(Spec):
+    """A real Redis or Valkey master and its replicas, without sentinels. ``config`` has the keys of redis.conf."""
+
+    name = "redis"
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._check("tls", not self.tls, "False; Sentinel(tls=True) starts Redis with TLS")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Postgres(Spec):
+    """One real PostgreSQL server, without TLS. ``config`` has the keys of postgresql.conf."""
+
+    name = "postgres"
+
+    def __post_init__(self) -> None:
+        self._check("nodes", self.nodes == 1, "1, because it has no replicas")
+        self._check("tls", not self.tls, "False")
+        super().__post_init__()
+
+
+SPECS: Final[dict[str, type[Spec]]] = {
+    kind.name: kind for kind in (ZooKeeper, Kv, Registry, Sentinel, Kafka, Redis, Postgres)
+}
 """The specification of each keyword of ``Cluster``."""
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
-from tests.support.databases import Postgres, why_no_postgres
+from tests.support.databases import Postgres, path_with_postgres, why_no_postgres
 from tests.support.processes import free_ports, restore_signals, wait_until
 
 from quorate import outbox
@@ -41,7 +41,14 @@ def demo(*arguments: str, locale: str = "C.UTF-8", terminal: int | None = None) 
         with subprocess.Popen(
             [sys.executable, "-m", "quorate", "demo", *arguments],
             cwd=folder,
-            env={**os.environ, "TMPDIR": folder, "LANGUAGE": "", "LC_ALL": locale, "PYTHONIOENCODING": "utf-8"},
+            env={
+                **os.environ,
+                "PATH": path_with_postgres(),
+                "TMPDIR": folder,
+                "LANGUAGE": "",
+                "LC_ALL": locale,
+                "PYTHONIOENCODING": "utf-8",
+            },
             stdin=subprocess.DEVNULL if terminal is None else terminal,
             stdout=subprocess.PIPE if terminal is None else terminal,
             stderr=subprocess.PIPE,
@@ -88,11 +95,13 @@ def test_a_demo_shows_its_point(name: str) -> None:
 
 @pytest.mark.slow
 def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
+    if reason := why_no_postgres():
+        pytest.skip(reason)
     output = passed("all", "--step", locale="zh_CN.UTF-8")  # Without a terminal, --step does not wait.
-    *_, summary, instructions = output.split("\n\n")
+    *_, summary = output.split("\n\n")
     verdicts = dict(re.findall(r"^(\w+) +(?:\d+ s +)?(\S+)", summary.partition("\n")[2], re.MULTILINE))
-    assert verdicts == {**dict.fromkeys(WITHOUT_DATABASE, "通过"), "outbox": "未运行"}
-    assert "quorate demo outbox --lang zh --postgres postgresql://" in instructions
+    assert verdicts == dict.fromkeys(MECHANISMS, "通过")
+    assert "PostgreSQL 中的记录数：2" in output
     assert output.startswith("--step ")
     assert re.findall(r"已把 (\w+?)\b", output) == ["COMMIT", "ABORT", "COMMIT"]
     assert re.findall("(.) 悬而未决", output) == ["•", "•"]
@@ -177,9 +186,3 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
         check_steps(passed("outbox", "--postgres", server.conninfo), bugs=2)
         assert connection.execute("select id from quorate_outbox").fetchall() == [(own,)]
         assert connection.execute("select nspname from pg_namespace where nspname ~ 'demo'").fetchall() == []
-
-
-def test_the_outbox_demo_asks_for_a_database() -> None:
-    with demo("outbox") as process:
-        assert "add --postgres" in process.communicate()[1]
-    assert process.returncode == 2

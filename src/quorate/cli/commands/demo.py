@@ -9,7 +9,6 @@ import io
 import json
 import os
 import secrets
-import shlex
 import signal
 import subprocess
 import sys
@@ -23,6 +22,7 @@ from typing import Final
 
 import quorate
 from quorate.cluster.data_dir import wait_until_unlocked
+from quorate.cluster.services.postgres import find as find_postgres
 from quorate.common.extras import importing, install_command
 from quorate.common.text_table import table
 from quorate.common.time_units import MINUTE, SECOND
@@ -56,8 +56,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--postgres",
         metavar="ADDRESS",
         default="",
-        help="a PostgreSQL database, as a URL or a connection string; outbox needs one, and 2pc can use it; the demo "
-        "creates a schema or a table there, and drops it",
+        help="a PostgreSQL database for outbox and 2pc, as a URL or a connection string; the demo creates a schema "
+        "or a table there, and drops it (default: a temporary server, if PostgreSQL is installed)",
     )
 
 
@@ -65,8 +65,8 @@ def run(arguments: argparse.Namespace) -> int:
     """Return 0 if every check held, 1 if one did not, or 128 plus the number of the signal that ended the run."""
     if arguments.postgres and arguments.name not in (*_WITH_POSTGRES, _ALL):
         raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected 2pc, outbox or all")
-    if arguments.name == _OUTBOX and not arguments.postgres:
-        raise UsageError("the demo outbox needs a database: add --postgres postgresql://USER@HOST/DATABASE")
+    if arguments.name == _OUTBOX and not arguments.postgres and (lacking := _lacking(_OUTBOX)):
+        raise UsageError(f"the demo outbox needs PostgreSQL and its clients: {'; '.join(lacking)}")
     for name, mechanism in MECHANISMS.items():
         if mechanism.client and arguments.name in (name, _ALL):
             with importing("demo", f"the demo {name}"):
@@ -95,16 +95,18 @@ def run(arguments: argparse.Namespace) -> int:
     status = 0
     epilogue = ""
     for name in MECHANISMS if arguments.name == _ALL else [arguments.name]:
-        if name == _OUTBOX and not arguments.postgres:
+        if name == _OUTBOX and not arguments.postgres and (lacking := _lacking(name)):
             rows.append(
                 [name, "", translate(language, "not run"), translate(language, "It needs PostgreSQL; see below")]
             )
-            epilogue = _outbox_instructions(language)
+            heading = translate(language, "To run the outbox demo:")
+            epilogue = f"\n{heading}\n" + "".join(f"    {line}\n" for line in lacking)
             continue
         mechanism, began = MECHANISMS[name], time.monotonic()
         title = styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD)
         pager.add(f"{EXPLANATION}\n{EXPLANATION}{title}\n")
-        passed, result = runner.run(mechanism, arguments.postgres if name in _WITH_POSTGRES else "")
+        own_postgres = name in _WITH_POSTGRES and not arguments.postgres and not _lacking(name)
+        passed, result = runner.run(mechanism, arguments.postgres if name in _WITH_POSTGRES else "", own_postgres)
         verdict = translate(language, "passed" if passed else "FAILED")
         rows.append([name, f"{time.monotonic() - began:.0f} s", verdict, result])
         status |= not passed
@@ -118,14 +120,15 @@ def run(arguments: argparse.Namespace) -> int:
     return 128 + runner.signal if runner.signal else status
 
 
-def _outbox_instructions(language: str) -> str:
-    """Return the commands that install what the outbox's demo lacks, and run it."""
-    extras = (("postgres", "psycopg"), ("outbox", "confluent_kafka"))
-    commands = [install_command(extra) for extra, module in extras if not find_spec(module)]
-    options = f"--lang {language} --postgres postgresql://USER@HOST/DATABASE"
-    commands.append(f"{shlex.quote(sys.executable)} -m quorate demo {_OUTBOX} {options}")
-    text = "The outbox demo creates a schema in a PostgreSQL database of yours, and drops it afterwards. To run it:"
-    return f"\n{translate(language, text)}\n" + "".join(f"    {command}\n" for command in commands)
+def _lacking(name: str) -> list[str]:
+    """Return instructions for all that a demo lacks to run on a PostgreSQL server of its own."""
+    extras = {"postgres": "psycopg"} | ({"outbox": "confluent_kafka"} if name == _OUTBOX else {})
+    lacking = [install_command(extra) for extra, module in extras.items() if not find_spec(module)]
+    try:
+        find_postgres()
+    except UsageError as error:
+        lacking.append(str(error))
+    return lacking
 
 
 def _locale_language() -> str:
@@ -170,7 +173,7 @@ class _Runner:
         while not self.signal and self._pager.advance():
             pass
 
-    def run(self, mechanism: Mechanism, postgres: str) -> tuple[bool, str]:
+    def run(self, mechanism: Mechanism, postgres: str, own_postgres: bool) -> tuple[bool, str]:
         """Run one demo, remove all that it has created, and return whether it passed, and its result."""
         module, run_id = f"quorate.demos.{mechanism.demo}", secrets.token_hex(4)
         parent = syscalls.socket_folder_parent(_SOCKET_ROOM)
@@ -180,7 +183,13 @@ class _Runner:
             open(sink.name, "rb") as output,
         ):
             folder, result = Path(name), Path(name, "result.txt")
-            settings = {"module": module, "language": self._language, "id": run_id, "postgres": postgres}
+            settings = {
+                "module": module,
+                "language": self._language,
+                "id": run_id,
+                "postgres": postgres,
+                "own_postgres": own_postgres,
+            }
             process = subprocess.Popen(
                 [sys.executable, "-m", "quorate.demos", result],
                 stdin=subprocess.PIPE,
@@ -204,7 +213,7 @@ class _Runner:
                 for data_dir in folder.glob("*/"):
                     with suppress(FileNotFoundError, NotADirectoryError):
                         wait_until_unlocked(str(data_dir), TIMEOUT / SECOND)
-                if (folder / TABLE_MARKER).exists():
+                if postgres and (folder / TABLE_MARKER).exists():
                     import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
             self._pager.add(output.read())
             text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"

@@ -217,6 +217,9 @@ def prepare(
         for service in parts.all():
             variables |= service.env()
         variables |= parts.control.request("describe")["faults_api"]
+    if "PGHOST" in variables:
+        # libpq prefers these to PGHOST, so the command would reach another database.
+        environment = {name: value for name, value in environment.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
     return environment | run_variables.complete(variables, arguments.env)
 
 

@@ -151,9 +151,8 @@ def _table(members: "list[_Member]", service: Service, verdict: Verdict) -> str:
 
 
 def _parse_members(addresses: list[str]) -> "list[_Member]":
-    return [
-        _Member(*_address(part), tuple(SERVICES.values())) for text in addresses for part in text.split(",") if part
-    ]
+    kinds = tuple(service for service in SERVICES.values() if not service.optional)
+    return [_Member(*_address(part), kinds) for text in addresses for part in text.split(",") if part]
 
 
 def _discovered(data_dir: str | None) -> "list[_Member]":

@@ -21,7 +21,7 @@ from quorate.cluster import console_launcher, discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
 from quorate.cluster.security import read_tables, secured_options, secured_probes
-from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service, postgres
 from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
@@ -162,6 +162,8 @@ def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | N
     if not arguments.temporary:
         kept.save()
     children = _children(folder, service_names, arguments.log_level)
+    if "postgres" in service_names:
+        sys.stderr.write(postgres.login_hint(folder.layout("postgres", 1, service_names)))
     description = discovery.describe(folder, service_names)
     if upstream is not None:
         children += upstream.add(folder, description)
@@ -240,6 +242,8 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
             try:
                 program = service.program(folder.member(service.name, 1))
             except UsageError as error:
+                if service.optional:
+                    raise
                 sys.stderr.write(f"{error}\n")
                 service_names.remove(service.name)
                 folder.write(service_names)
@@ -249,6 +253,10 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
         for number, child in enumerate(children[service.name], 1):
             child.prepare = partial(up_format.prepare, folder, service.name, number, service_names)
             child.proxy = service.proxy(folder.layout(service.name, number, service_names))
+    for child in children.get("postgres", ()):
+        from quorate.cluster import postgres_process
+
+        child.launch = postgres_process.launch
     # A replica or a sentinel that finds a Redis server absent tries again only a second later.
     servers = children.get("redis", [])
     for child in servers[1:]:

@@ -4,14 +4,28 @@ A service that is added here is started, supervised and probed like the others. 
 imports no server code, so that a cluster starts quickly.
 """
 
-from quorate.cluster.services import consul, kafka, kv, redis, sentinel, zookeeper
+from quorate.cluster.services import consul, kafka, kv, postgres, redis, sentinel, zookeeper
 from quorate.cluster.services.table import HOST, ClusterOptions, MemberLayout, Service, StatusProbe
 
 SERVICES: dict[str, Service] = {
-    module.SERVICE.name: module.SERVICE for module in (zookeeper, kv, consul, sentinel, redis, kafka)
+    module.SERVICE.name: module.SERVICE for module in (zookeeper, kv, consul, sentinel, redis, kafka, postgres)
 }
 """The services by name, in the order in which they are started and shown."""
 ALIASES = {"registry": "consul", "eureka": "consul"}
 """The other names of services."""
 
-__all__ = ["ALIASES", "HOST", "SERVICES", "ClusterOptions", "MemberLayout", "Service", "StatusProbe"]
+__all__ = [
+    "ALIASES",
+    "HOST",
+    "SERVICES",
+    "ClusterOptions",
+    "MemberLayout",
+    "Service",
+    "StatusProbe",
+    "default_services",
+]
+
+
+def default_services() -> list[str]:
+    """Return the names of the services that ``quorate up`` starts by default."""
+    return [name for name, service in SERVICES.items() if not service.optional]

@@ -216,6 +216,8 @@ class Service(NamedTuple):
     """
     login: ProbeLogin | None = None
     """None if the probes need no authentication."""
+    optional: bool = False
+    """True if the service has ports and files only in a cluster that names it, and which cannot start without it."""
 
     def port(self, ports: Mapping[str, int], endpoint: str = "") -> int:
         """Return the port of an endpoint (by default the first) among a member's ports.

@@ -1,0 +1,180 @@
+"""The service table entry for one real PostgreSQL server. ``cluster.postgres_process`` runs it.
+
+A superuser can run programs, so the server always requires a password. A database can run programs too, for example
+through an index that autovacuum analyzes. So the server starts only on data that this user has created.
+"""
+
+import functools
+import glob
+import json
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+
+from quorate.cluster.services.table import HEADER, HOST, MemberLayout, Service, StatusProbe
+from quorate.errors import UsageError
+from quorate.runtime.process import syscalls
+
+USER = DATABASE = "postgres"
+DATA, PASSWORD, HBA = "data", "password", "pg_hba.conf"
+"""Entries of the member's directory. ``DATA`` exists only once it is complete."""
+PROGRAM_SETTINGS = {
+    "archive_mode": "off",
+    "jit_provider": "llvmjit",
+    "dynamic_library_path": "$libdir",
+    **{f"{name}_command": "" for name in ("archive", "restore", "archive_cleanup", "recovery_end", "ssl_passphrase")},
+    **{f"{name}_preload_libraries": "" for name in ("shared", "session", "local")},
+}
+"""The defaults of the settings that run a program. Only ``--set`` changes them, and only for one start."""
+
+_FILE = "arguments.json"
+"""The settings for the server's command line, which overrides postgresql.conf and postgresql.auto.conf."""
+_PROGRAMS = ("postgres", "initdb")
+_PACKAGE_FOLDERS = (
+    "/usr/lib/postgresql/*/bin",
+    "/usr/pgsql-*/bin",
+    "/opt/homebrew/opt/postgresql*/bin",
+    "/usr/local/opt/postgresql*/bin",
+)
+_INSTALL = "`sudo apt-get install postgresql`, `sudo dnf install postgresql-server` or `brew install postgresql@18`"
+_STARTUP = b"\0\3\0\0user\0%b\0\0" % USER.encode()
+"""A StartupMessage of protocol 3.0, without its length."""
+
+
+def _files(layout: MemberLayout) -> dict[str, str]:
+    settings = {
+        **PROGRAM_SETTINGS,
+        "listen_addresses": HOST,
+        "port": layout.ports["server"],
+        "unix_socket_directories": "",
+        "logging_collector": "off",
+        "max_prepared_transactions": 100,
+        "fsync": "on" if syscalls.syncs() else "off",
+        **layout.options.settings.get("postgres", {}),
+    }
+    return {
+        _FILE: json.dumps(settings, indent=2) + "\n",
+        HBA: f"{HEADER}\nhost all,replication all {HOST}/32 scram-sha-256\n",
+        PASSWORD: _credentials(layout)["password"],
+    }
+
+
+def _credentials(layout: MemberLayout) -> dict[str, str]:
+    return {"user": USER, "password": _password(layout.folder, layout.options.temporary)}
+
+
+@functools.cache
+def _password(folder: str, temporary: bool) -> str:
+    """Return the password of the data in ``folder``, or a new one if there is no data. Raises UsageError."""
+    data = os.path.join(folder, DATA)
+    if not os.path.lexists(data):
+        password = os.urandom(16).hex()
+        if not temporary:
+            _write_record(_record_of(password))
+        return password
+    try:
+        with open(os.path.join(folder, PASSWORD), encoding="ascii", errors="replace") as file:
+            password = file.read(1024).strip()
+    except OSError as error:
+        raise UsageError(
+            f"{error.filename} cannot be read: {error.strerror}; expected the password of {USER}"
+        ) from None
+    if not os.path.exists(record := _record_of(password)):
+        raise UsageError(
+            f"{data} was not created by this user on this machine, and a PostgreSQL database can run programs; "
+            f"delete it, or if you trust it, run: mkdir -p '{record}'"
+        )
+    return password
+
+
+def _record_of(password: str) -> str:
+    """Return the path, outside all data folders, that exists if the user trusts the data with this password."""
+    import hashlib
+
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return os.path.join(state, "quorate", "postgres", hashlib.sha256(password.encode()).hexdigest())
+
+
+def _write_record(record: str) -> None:
+    try:
+        os.makedirs(record)
+    except OSError as error:
+        raise UsageError(
+            f"postgres: {error.filename} cannot be created: {error.strerror}; set XDG_STATE_HOME to a writable folder"
+        ) from None
+
+
+def login_hint(layout: MemberLayout) -> str:
+    """Return a line that tells the user how to connect, without showing the password."""
+    address = f"{HOST}:{layout.ports['server']}"
+    return f"PostgreSQL's URL is \"postgresql://{USER}:$(cat '{layout.path(PASSWORD)}')@{address}/{DATABASE}\"\n"
+
+
+def find(folder: str = "") -> str:
+    """Return the directory of PostgreSQL's programs, in the version of a member's data if any. Raises UsageError."""
+    version, problem = _data_version(folder) if folder else "", ""
+    for programs in _installations():
+        if os.geteuid() == 0 and not _is_public(programs):
+            problem = f" (it does not run as root, and other accounts cannot reach {programs})"
+        elif not version or version == _program_version(programs):
+            return programs
+    needed = f"PostgreSQL {version}, which wrote {os.path.join(folder, DATA)}," if version else "PostgreSQL"
+    raise UsageError(f"{needed} was not found{problem}; put its initdb on the PATH, or install it with {_INSTALL}")
+
+
+def _installations() -> Iterator[str]:
+    packaged = [folder for pattern in _PACKAGE_FOLDERS for folder in sorted(glob.glob(pattern), reverse=True)]
+    for folder in (*os.get_exec_path(), os.path.dirname(sys.executable), *packaged):
+        programs = os.path.dirname(os.path.realpath(os.path.join(folder, "initdb")))
+        if all(os.access(os.path.join(programs, name), os.X_OK) for name in _PROGRAMS):
+            yield programs
+
+
+def _is_public(folder: str) -> bool:
+    return folder == os.sep or (bool(os.stat(folder).st_mode & 0o001) and _is_public(os.path.dirname(folder)))
+
+
+def _data_version(folder: str) -> str:
+    try:
+        with open(os.path.join(folder, DATA, "PG_VERSION"), "rb") as file:
+            return str(int(file.read(8)))
+    except (OSError, ValueError):
+        return ""
+
+
+def _program_version(programs: str) -> str:
+    import subprocess
+
+    output = subprocess.run([os.path.join(programs, "postgres"), "--version"], capture_output=True, text=True).stdout
+    return "".join(re.findall("[0-9]+", output)[:1])
+
+
+def _is_complete(response: bytes) -> bool:
+    return len(response) > max(4, int.from_bytes(response[1:5]))
+
+
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    """A server that accepts connections asks for the password. One that starts or stops sends an ErrorResponse."""
+    if responses[0].startswith(b"R") and responses[0][9:].startswith(b"SCRAM-SHA-256"):
+        return ("primary",)
+    return ("",) if responses[0].startswith(b"E\0\0") else None
+
+
+SERVICE = Service(
+    name="postgres",
+    command=(),
+    file=_FILE,
+    files=_files,
+    ports={"server": 85},
+    endpoints={"postgres": "server"},
+    page=lambda ports: "-",
+    columns=(),
+    probes=(StatusProbe((len(_STARTUP) + 4).to_bytes(4) + _STARTUP, _is_complete, 5432),),
+    status=_status,
+    credentials=_credentials,
+    managed=r"port|listen_addresses|unix_socket_.*|data_directory|(config|hba|ident|external_pid)_file|logging_collector",
+    program=find,
+    no_clock_advance_reason="the server is an external program that uses the system's clock",
+    optional=True,
+)

@@ -1,0 +1,159 @@
+"""PostgreSQL as a member of a cluster, and the fixtures ``postgres`` and ``redis``."""
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import closing, suppress
+from pathlib import Path
+
+import psutil
+import psycopg
+import pytest
+from redis import Redis
+from tests.support import databases
+from tests.support.processes import wait_until
+
+from quorate.cluster.data_dir import MARKER, DataFolder
+from quorate.cluster.services.postgres import find
+from quorate.errors import UsageError
+from quorate.testing import Cluster, ClusterError, Postgres, PostgresService, RedisService
+from quorate.testing.pool import ClusterPool
+
+pytestmark = pytest.mark.slow
+QUORATE = [sys.executable, "-m", "quorate"]
+
+
+@pytest.fixture(autouse=True)
+def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := databases.why_no_postgres():
+        pytest.skip(reason)
+    monkeypatch.setenv("PATH", databases.path_with_postgres())
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+
+
+def query(server: PostgresService, statement: str) -> list[object]:
+    with psycopg.connect(server.url, autocommit=True) as connection:
+        cursor = connection.execute(statement.encode())
+        return [row[0] for row in cursor] if cursor.description else []
+
+
+def states(processes: list[psutil.Process]) -> set[str]:
+    found: set[str] = set()
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            found.add(process.status())
+    return found - {psutil.STATUS_ZOMBIE}
+
+
+def test_the_redis_fixture_has_one_server(redis: RedisService) -> None:
+    ((host, port),) = redis.hosts
+    with Redis(host, port) as client:
+        assert client.incr("visits") == 1
+
+
+def test_a_prepared_transaction_survives_faults(postgres: PostgresService) -> None:
+    member = postgres.leader
+    query(postgres, "begin; create table orders as select 7; prepare transaction 'order'")
+    with closing(psycopg.connect(postgres.url)):
+        member.pause()
+        processes = psutil.Process(member.pid).children(recursive=True)
+        wait_until(lambda: states(processes) == {psutil.STATUS_STOPPED}, 60, "the pause of all processes")
+        member.kill()
+        assert not states(processes)
+    member.start()
+    assert "automatic recovery" in Path(member.log).read_text()
+    member.pause()
+    member.resume()
+    with closing(psycopg.connect(postgres.url)):
+        member.stop()
+    member.start()
+    query(postgres, "commit prepared 'order'")
+    assert query(postgres, "table orders") == [7]
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        psycopg.connect(postgres.url, password="postgres")
+    with pytest.raises(ClusterError, match="postgres has no faults per request"):
+        postgres._control.request("add_rule", service="postgres")
+
+
+def test_a_later_test_gets_an_empty_database() -> None:
+    with closing(ClusterPool()) as pool:
+        pool.release(pooled := pool.acquire(Postgres()))
+        server = pooled.cluster.postgres
+        query(server, "create table orders (id int)")
+        query(server, "create database other")
+        query(server, "begin; insert into orders values (1); prepare transaction 'it''s'")
+        wait_until(pooled.recycle, 60, "the reuse of the server")
+        assert query(server, "select to_regclass('orders')") == [None]
+        query(server, "create role shop")
+        assert not pooled.recycle()
+
+
+def test_a_kept_folder_keeps_its_data_and_names_no_program(tmp_path: Path) -> None:
+    folder, member = tmp_path / "data", tmp_path / "data/postgres/1"
+    with Cluster(kv=1, data_dir=folder):
+        (member / "data.new").mkdir(parents=True)
+        (member / "data.new/PG_VERSION").write_text("the remains of an interrupted initdb")
+        (member / "password").write_text("chosen")
+    config = {"work_mem": "7MB", "fsync": "off", "Restore-Command": "true"}
+    with Cluster(postgres=Postgres(config=config), data_dir=folder) as cluster:
+        assert "chosen" not in cluster.postgres.url
+        query(cluster.postgres, "create table orders as select 7")
+        query(cluster.postgres, "alter system set shared_preload_libraries = 'missing'")
+        query(cluster.postgres, "alter system set listen_addresses = '*'")
+    (record,) = (tmp_path / "state/quorate/postgres").iterdir()
+    record.rmdir()
+    with pytest.raises(ClusterError, match=f"was not created by this user.*{record.name}"):
+        Cluster(postgres=1, data_dir=folder).start()
+    record.mkdir()
+    with Cluster(postgres=1, data_dir=folder) as cluster:
+        statements = ("table orders", "show work_mem", "show restore_command", "show listen_addresses")
+        assert [query(cluster.postgres, each) for each in statements] == [[7], ["7MB"], [""], ["127.0.0.1"]]
+
+        cluster.postgres.leader.pause()
+        keeper = psutil.Process(cluster.postgres[1].pid)
+        processes = [keeper, *keeper.children(recursive=True)]
+        psutil.Process(keeper.ppid()).kill()
+        wait_until(lambda: not states(processes), 60, "the end of a paused server with its supervisor")
+        cluster.close()
+    (member / "data/PG_VERSION").write_text("7\n")
+    with pytest.raises(UsageError, match=r"PostgreSQL 7, which wrote .* apt-get install postgresql"):
+        find(str(member))
+
+
+def test_a_command_gets_the_variables() -> None:
+    script = 'psql -XAtc "select 41"; psql -XAtc "select 42" $DATABASE_URL; echo $SPRING_DATASOURCE_URL; "$@"'
+    status = [*QUORATE, "status", "--json", "--wait=60"]
+    command = [*QUORATE, "run", "--services=postgres", "--", "sh", "-ec", script, "sh", *status]
+    lines = subprocess.check_output(command, env=os.environ | {"PGSERVICE": "other"}, text=True).splitlines()
+    member = json.loads(lines.pop())
+    assert lines == ["41", "42", f"jdbc:postgresql://{member['address']}/postgres"]
+    assert (member["service"], member["role"]) == ("postgres", "primary")
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ("--services=kv,postgres=3", "expected 1 member, found 3"),
+        ("--nodes=3", "expected 1 member, found 3"),
+        ("--bind=0.0.0.0", "listens only on 127.0.0.1"),
+        ("--security=security.toml", "always has a generated password"),
+        ("--set=postgres.Listen-Addresses=*", "manages this setting"),
+        ("--set=postgres.work_men=1", "--set for postgres: "),
+    ],
+)
+def test_an_impossible_option_is_refused(tmp_path: Path, option: str, message: str) -> None:
+    (tmp_path / "security.toml").write_text("[postgres]\ntls = true\n")
+    command = [*QUORATE, "up", "--data-dir=data", "--services=postgres", "--with-parent", option]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 2
+    assert message in done.stderr
+
+
+def test_other_clusters_have_no_trace_of_it(tmp_path: Path) -> None:
+    folder = DataFolder(str(tmp_path))
+    folder.choose_ports(1, None)
+    folder.write()
+    os.close(folder.lock)
+    assert "postgres" not in (tmp_path / MARKER).read_text()
+    assert not (tmp_path / "postgres").exists()
