@@ -310,3 +310,14 @@ def test_power_failure_needs_no_operator(seed: int) -> None:
     nodes.files(2).lose_power()
     restart(nodes, 2)
     assert (write(nodes), problems(nodes)) == (ErrorCode.NONE, "")
+
+
+def test_repaired_replica_syncs_its_new_copy_before_it_deletes_the_old_one() -> None:
+    nodes = start_cluster(1, brokers=1)
+    create_filled_topic(nodes, [1, 2])
+    nodes.stop(2)
+    nodes.files(2).remove(path_of("t-0", 1, LOG))
+    restart(nodes, 2)
+    assert not [name for name in nodes.files(2).list("t-0") if name.endswith(DAMAGED)]
+    newest = path_of("t-0", len(RECORDS) - 1, LOG)
+    assert nodes.files(2).durable().size(newest) == nodes.files(2).size(newest) > 0

@@ -525,11 +525,16 @@ class PartitionLog(LogFiles):
             epoch = each.epochs.epoch_of(last)
             if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == epoch):
                 logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
-                self.tasks.run(self.volume.discard_later(paths, 0))
+                self.tasks.run(self._discard_once_synced(paths))
             else:
                 logger.warning(
                     "%s is repaired; %s may have records that the leader lacks", self.folder, ", ".join(paths)
                 )
+
+    def _discard_once_synced(self, paths: list[str]) -> Steps:
+        """Delete old copies of records, which may be the only durable ones until this log is synced."""
+        yield from self.flush_all()
+        yield from self.volume.discard_later(paths, 0)
 
     def skip_lost(self, leader_epoch: int) -> None:
         """As the leader, enclose the offsets up to ``expected_end`` in empty batches, so that readers skip them."""
