@@ -5,7 +5,6 @@ import logging
 import os
 import re
 import shlex
-import socket
 import sys
 from typing import TYPE_CHECKING
 
@@ -18,6 +17,7 @@ from quorate.kafka.config import zookeeper_mode
 from quorate.kafka.config.server import ScramUser, ServerConfig
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
+from quorate.runtime.net import container
 
 if TYPE_CHECKING:
     from quorate.kafka.config.variables import ImageSettings
@@ -80,9 +80,9 @@ class _Source:
         """Return the configuration with these settings. Raises UsageError."""
         image = self._image
         if image is None:
-            config = serverfile.build(settings, self._arguments.file, socket.gethostname(), os.environ, ignored)
+            config = serverfile.build(settings, self._arguments.file, container.hostname(), os.environ, ignored)
         else:
-            config = serverfile.build(settings, image.file, socket.gethostname(), image.environ, ignored)
+            config = serverfile.build(settings, image.file, container.hostname(), image.environ, ignored)
             config.initial_topics = image.initial_topics
         words = [] if self._arguments.file is None else [self._arguments.file]
         words += [f"--override={each}" for each in self._arguments.override if not _is_secret(each)]

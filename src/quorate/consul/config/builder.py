@@ -189,7 +189,7 @@ def _choice(settings: Settings, keys: Sequence[str], choices: Collection[str], d
 
 
 def _node_name(settings: Settings) -> str:
-    name = str(settings.get("node_name") or os.uname().nodename).strip()
+    name = str(settings.get("node_name") or sockaddr.host_name()).strip()
     if not name:
         raise ConfigError("node_name: expected a name, found only spaces")
     if not re.fullmatch(r"[A-Za-z0-9.-]{1,63}", name):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface, ip_network
 from typing import Any, Final, NamedTuple
 
+from quorate.runtime.net import container
 from quorate.runtime.process import syscalls
 
 _ACTION: Final = re.compile(r"(?:\s*\{\{-\s|\{\{)(.*?)(?:\s-\}\}\s*|\}\})", re.DOTALL)
@@ -31,14 +32,20 @@ class Interface(NamedTuple):
     address: IPv4Interface | IPv6Interface
     up: bool = True
     default: bool = False
+    bridged: bool = False
+    """True for the loopback address that stands for a container's own, private address."""
 
     @property
     def private(self) -> bool:
         return any(self.address.ip in ip_network(network) for network in _PRIVATE.split())
 
     @property
+    def loopback(self) -> bool:
+        return self.address.ip.is_loopback and not self.bridged
+
+    @property
     def forwardable(self) -> bool:
-        return not (self.address.ip.is_loopback or self.address.ip.is_link_local)
+        return not (self.loopback or self.address.ip.is_link_local)
 
 
 Interfaces = Callable[[], Sequence[Interface]]
@@ -51,8 +58,16 @@ _ORDERS: Final[dict[str, Callable[[Interface], Any]]] = {
 }
 
 
+def host_name() -> str:
+    """Return the name of this host."""
+    return container.hostname()
+
+
 def host_interfaces() -> list[Interface]:
     """Return the addresses of this host, in the system's order."""
+    if network := container.current():
+        own = Interface("eth0", ip_interface(f"{network.address}/24"), default=True, bridged=True)
+        return [Interface("lo", ip_interface("127.0.0.1/8")), own]
     found = [Interface(name, ip_interface(address), up) for name, address, up in syscalls.interface_addresses()]
     source = syscalls.default_source_address()
     default = {item.name for item in found if str(item.address.ip) == source}
@@ -62,7 +77,7 @@ def host_interfaces() -> list[Interface]:
 def advertisable(interfaces: Sequence[Interface], version: int) -> list[str]:
     """Return the private IPv4 or public IPv6 addresses. Loopback counts only if no other interface has an address."""
     active = [item for item in interfaces if item.up]
-    active = [item for item in active if not item.address.ip.is_loopback] or active
+    active = [item for item in active if not item.loopback] or active
     return [
         str(item.address.ip) for item in active if item.address.version == version and item.private == (version == 4)
     ]
@@ -136,13 +151,13 @@ def _pipeline(found: list[Interface], stages: list[list[str]]) -> str:
 
 def _matches(item: Interface, selector: str, criterion: str) -> bool:
     choices = criterion.lower().split("|")
-    flags = {"up": item.up, "loopback": item.address.ip.is_loopback, "forwardable": item.forwardable}
+    flags = {"up": item.up, "loopback": item.loopback, "forwardable": item.forwardable}
     if selector == "name":
         return bool(re.search(criterion, item.name))
     if selector == "network":
         return any(item.address.ip in ip_network(network, strict=False) for network in choices)
     if (selector, criterion) == ("rfc", "1918"):
-        return _matches(item, "network", "10.0.0.0/8|172.16.0.0/12|192.168.0.0/16")
+        return item.bridged or _matches(item, "network", "10.0.0.0/8|172.16.0.0/12|192.168.0.0/16")
     if selector == "type":
         return "ip" in choices or f"ipv{item.address.version}" in choices
     if selector in ("flag", "flags") and flags.keys() >= set(choices):

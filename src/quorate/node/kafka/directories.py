@@ -5,7 +5,6 @@ import errno
 import fcntl
 import os
 import secrets
-import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -24,6 +23,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.file_operations import FileOperations
 from quorate.runtime.disk.open_files import OpenFile
 from quorate.runtime.disk.secret_files import describe_access_error
+from quorate.runtime.net import container
 from quorate.runtime.process import syscalls
 
 LOCK = ".lock"
@@ -78,7 +78,7 @@ def as_image(config: ServerConfig, plan: FormatPlan) -> FormatPlan:
     (host, port), *others = config.voters.values()
     own = config.controller_listeners[0]
     listeners = (own, *config.listeners)
-    hosts = {socket.gethostname(), own.host, *(each.advertised[0] for each in listeners if each.advertised)}
+    hosts = {container.hostname(), own.host, *(each.advertised[0] for each in listeners if each.advertised)}
     founds = not others and port == (own.advertised or (own.host, own.port))[1]
     founds = founds and (host in hosts or names_this_machine(host))
     voters = {config.node_id: Voter(host, port, new_id())} if founds else {}

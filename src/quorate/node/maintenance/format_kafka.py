@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import socket
 from collections.abc import Sequence
 
 from quorate.common import properties
@@ -15,6 +14,7 @@ from quorate.kafka.quorum.host import restore_advice
 from quorate.kafka.storage_format import FormatPlan
 from quorate.node.kafka import directories
 from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
+from quorate.runtime.net import container
 
 
 def load(file: str | None, overrides: Sequence[str] = ()) -> ServerConfig:
@@ -22,9 +22,9 @@ def load(file: str | None, overrides: Sequence[str] = ()) -> ServerConfig:
     ignored, added = IgnoredSettings(False), parser.overrides([*overrides])
     if file is None:
         image = variables.read(os.environ, added, ignored)
-        return parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored, serves=False)
+        return parser.build(image.settings, image.file, container.hostname(), image.environ, ignored, serves=False)
     settings = [*from_properties(properties.read(file), file), *added]
-    return parser.build(settings, file, socket.gethostname(), os.environ, ignored, serves=False)
+    return parser.build(settings, file, container.hostname(), os.environ, ignored, serves=False)
 
 
 def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:

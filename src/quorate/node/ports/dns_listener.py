@@ -7,6 +7,7 @@ from quorate.consul.dns.frontend import DnsFrontend, LookUp, Respond
 from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.dns.tcp import DnsTcpServer, TcpExchange
 from quorate.errors import UsageError
+from quorate.runtime.net import container
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.udp import DatagramExchange, DatagramListener
 
@@ -19,11 +20,15 @@ class DnsListener:
     ) -> None:
         self._env = env
         frontend = DnsFrontend(env, settings, look_up, self._exchange)
-        self._datagrams = DatagramListener(env.loop, host, port, frontend.handle)
+        network = container.current()
+        self._datagrams: list[DatagramListener] = []
         try:
+            for address in network.listening(port) if network else [(host, port)]:
+                self._datagrams.append(DatagramListener(env.loop, *address, frontend.handle))
             self._connections = env.listen(host, port, DnsTcpServer(env, partial(frontend.handle, tcp=True)).accept)
         except UsageError:
-            self._datagrams.close()
+            for listener in self._datagrams:
+                listener.close()
             raise
 
     def _exchange(self, address: tuple[str, int], query: bytes, tcp: bool, timeout: int, done: Respond) -> None:
@@ -33,5 +38,6 @@ class DnsListener:
             DatagramExchange(self._env.loop, address, query, timeout / 1e9, done)
 
     def close(self) -> None:
-        self._datagrams.close()
+        for listener in self._datagrams:
+            listener.close()
         self._connections.close()

@@ -19,7 +19,7 @@ from quorate.node.sentinel.state_file import StateFile
 from quorate.node.sentinel.tls import RedisTls
 from quorate.runtime import loop
 from quorate.runtime.disk.atomic_write import replace
-from quorate.runtime.net import resolver
+from quorate.runtime.net import container, resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
 from quorate.runtime.process.worker import Worker
@@ -198,7 +198,7 @@ def open_ports(config: SentinelConfig, without_login: bool) -> Iterator[OpenPort
 def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[Listener]:
     """Listen on all addresses of a ``bind`` directive. One that starts with ``-`` is optional. Raises UsageError."""
     hosts = [address.removeprefix("-") for address in addresses]
-    if "*" in hosts and "::*" in hosts:
+    if ("*" in hosts and "::*" in hosts) or container.current():  # A container has one address.
         return [listen("")]
     listeners: list[Listener] = []
     for address, host in zip(addresses, hosts, strict=True):

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from quorate.common.environment import Handler, next_multiple
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UnavailableError, UsageError
-from quorate.runtime.net import admission, resolver, unix_socket
+from quorate.runtime.net import admission, container, resolver, unix_socket
 from quorate.runtime.net.listener import StreamListener
 from quorate.runtime.net.stream import Stream, describe_error
 from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
@@ -229,7 +229,9 @@ class AsyncioEnvironment:
             async with asyncio.timeout(timeout / SECOND):
                 transport, _ = await resolver.connect(
                     host,
-                    lambda ip: self.loop.create_connection(lambda: stream, ip, port),
+                    lambda ip: self.loop.create_connection(
+                        lambda: stream, ip, port, local_addr=container.source_for(ip)
+                    ),
                     shuffle=self._shuffles_addresses,
                 )
                 if (size := self.socket_options.outgoing_receive_buffer) and not transport.is_closing():
@@ -293,19 +295,27 @@ def _bind(host: str, port: int, backlog: int | None) -> list[socket.socket]:
     if not 0 <= port <= 65535:
         raise UsageError(f"cannot listen on {shown}: a port is a number from 0 to 65535")
     sockets: list[socket.socket] = []
+
+    def add(family: socket.AddressFamily, address: str, number: int) -> int:
+        sock = socket.socket(family, socket.SOCK_STREAM)
+        sockets.append(sock)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if address == "::" else 1)
+        sock.setblocking(False)
+        sock.bind((address, number))
+        if backlog is not None:
+            sock.listen(backlog)
+        return int(sock.getsockname()[1])
+
     try:
-        for family, address in _resolve(host, port):
-            sock = socket.socket(family, socket.SOCK_STREAM)
-            sockets.append(sock)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if address == "::" else 1)
-            sock.setblocking(False)
-            sock.bind((address, port))
-            if backlog is not None:
-                sock.listen(backlog)
-            if port == 0:
-                port = sock.getsockname()[1]
+        if network := container.current():
+            for address, number in network.listening(port):
+                shown = f"{address}:{number}"
+                add(socket.AF_INET, address, number)
+        else:
+            for family, address in _resolve(host, port):
+                port = add(family, address, port)
     except (OSError, UnicodeError) as error:
         for sock in sockets:
             sock.close()

@@ -25,13 +25,16 @@ from typing import Final, cast
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.runtime.net import container
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, Interception
 from quorate.runtime.net.listener import StreamListener
 from quorate.runtime.net.stream import Stream, relay_eof
 from quorate.runtime.process.sd_notify import FAULTS
 
+Destination = int | str
+"""A port of this machine, or the address of a container (``runtime.net.container``), whose ports are not unique."""
 _CLIENT: Final = 0
-"""Used in place of a destination port for an incoming connection."""
+"""Used in place of a destination for an incoming connection."""
 _PATH_MAX: Final = 4096
 _ENDING_POLL: Final = 5 * MILLISECOND
 _ENDING_TIMEOUT: Final = 5 * SECOND
@@ -39,7 +42,7 @@ _ENDING_TIMEOUT: Final = 5 * SECOND
 
 
 class Faults:
-    """The fault state of this process. ``ports`` are the destination ports that it cannot reach."""
+    """The fault state of this process."""
 
     def __init__(self, environment: AsyncioEnvironment, channel: socket.socket, first_state: bytes) -> None:
         self.loop = loop = environment.loop
@@ -49,7 +52,7 @@ class Faults:
         self._elapsed_ms = 0
         """The offset that all members of the service have applied."""
         self._cache_resets = 0
-        self.ports: frozenset[int] = frozenset()
+        self.unreachable: frozenset[Destination] = frozenset()
         self.clients = False
         """True if the process is cut off from its clients."""
         self.delay = 0.0
@@ -74,7 +77,7 @@ class Faults:
 
     def _apply(self, message: bytes) -> None:
         state = json.loads(message)
-        self.ports, self.clients = frozenset(state["ports"]), state["clients"]
+        self.unreachable, self.clients = frozenset(state["ports"]), state["clients"]
         self.delay = state["delay_ms"] / 1000
         self.interception.state = state
         self.interception.changed(state)
@@ -112,8 +115,8 @@ class Faults:
                 for callback in callbacks:
                     callback(duration * MILLISECOND)
 
-    def cut(self, port: int) -> bool:
-        return self.clients if port == _CLIENT else port in self.ports
+    def cut(self, destination: Destination) -> bool:
+        return self.clients if destination == _CLIENT else destination in self.unreachable
 
 
 class _Direction:
@@ -152,10 +155,10 @@ class _Direction:
 class _Proxy:
     """Sits between a connection and its handler, and implements both interfaces."""
 
-    def __init__(self, faults: Faults, handler: Handler, port: int) -> None:
+    def __init__(self, faults: Faults, handler: Handler, destination: Destination) -> None:
         self.faults = faults
-        self.cut = faults.cut(port)
-        self._port = port
+        self.cut = faults.cut(destination)
+        self._destination = destination
         self._handler: Handler | None = handler
         self._connection: Stream | None = None
         self._reading = True
@@ -164,7 +167,7 @@ class _Proxy:
         self._out = _Direction(self)
 
     def changed(self) -> None:
-        self.cut = self.faults.cut(self._port)
+        self.cut = self.faults.cut(self._destination)
         if self._connection is None:
             return
         if self.cut:
@@ -242,7 +245,7 @@ class _Proxy:
             if self._connection is not None:
                 action(self._connection)
 
-        self._out.put(self.faults.delay if self._port == _CLIENT else 0.0, send, size)
+        self._out.put(self.faults.delay if self._destination == _CLIENT else 0.0, send, size)
 
     def write(self, data: bytes) -> None:
         self._send(lambda connection: connection.write(data), len(data))
@@ -306,8 +309,10 @@ class FaultyEnvironment(AsyncioEnvironment):
         return super().listen(host, port, accept if members else gated, backlog, members=members)
 
     def connect(self, host: str, port: int, handler: Handler, timeout: int) -> None:
-        if self.faults.cut(port):
+        address = container.address_of(host)
+        destination: Destination = address if container.source_for(address) else port
+        if self.faults.cut(destination):
             late = f"no connection within {timeout // MILLISECOND} ms"
             self.loop.call_later(timeout / SECOND, handler.closed, late)
         else:
-            super().connect(host, port, _Proxy(self.faults, handler, port), timeout)
+            super().connect(host, port, _Proxy(self.faults, handler, destination), timeout)

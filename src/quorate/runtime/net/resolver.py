@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.common.address import is_address
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.runtime.net import container
 
 GRACE: Final = 50 * MILLISECOND
 """The time that a connection waits for a lookup, from the lookup's start, if the name has last known addresses."""
@@ -107,7 +108,7 @@ def _getaddrinfo(host: str) -> Resolved:
 
 async def resolve(host: str) -> Resolved:
     """Resolve ``host`` without a timeout and without falling back to cached addresses."""
-    return await asyncio.wrap_future(_names.look_up(host).result)
+    return await asyncio.wrap_future(_names.look_up(container.address_of(host)).result)
 
 
 async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]], *, shuffle: bool = True) -> Connected:
@@ -121,6 +122,7 @@ async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]], *, 
     Raises:
         OSError: The name has no address, or every attempt failed (the error of the last one).
     """
+    host = container.address_of(host)
     if is_address(host):
         return await attempt(host)
     timed_out = _names.timed_out
