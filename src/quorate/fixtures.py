@@ -1,8 +1,7 @@
 """The pytest plugin with a fixture for each service, such as ``kafka``, ``zookeeper`` and ``postgres``.
 
-Each test gets an empty, healthy cluster. The cluster of an earlier test is reused if that test passed and left nothing
-behind except data; otherwise a new one is started. The fixtures ``session_kafka`` and so on are separate clusters that
-keep their addresses and data for the whole session.
+Each test gets a new cluster, or for PostgreSQL a new database. The fixtures ``session_kafka`` and so on are separate
+clusters that keep their addresses and data for the whole session.
 
 ``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per service (default: 3). The marker
 ``quorate`` takes the arguments of ``Cluster``: ``@pytest.mark.quorate(kafka=Kafka(nodes=1, sasl="PLAIN"))``.
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
         SentinelService,
         ZooKeeperService,
     )
-    from quorate.testing.pool import ClusterPool
+    from quorate.testing.fixture_clusters import FixtureClusters
     from quorate.testing.specs import Spec
 
 _LINES: Final = 30
@@ -51,7 +50,7 @@ class _Mark(NamedTuple):
     log_sizes: dict[str, tuple[Path, int]]
 
 
-_POOL: Final["pytest.StashKey[ClusterPool]"] = pytest.StashKey()
+_CLUSTERS: Final["pytest.StashKey[FixtureClusters]"] = pytest.StashKey()
 _REPORTER: Final["pytest.StashKey[Reporter]"] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
@@ -86,8 +85,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_unconfigure(config: pytest.Config) -> None:
     """Close the clusters that the fixtures started (pytest hook)."""
-    if _POOL in config.stash:
-        config.stash[_POOL].close()
+    if _CLUSTERS in config.stash:
+        config.stash[_CLUSTERS].close()
 
 
 def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
@@ -121,10 +120,10 @@ def _specs(item: pytest.Item) -> dict[str, "Spec"]:
     return specs
 
 
-def _pool(request: pytest.FixtureRequest) -> "ClusterPool":
-    from quorate.testing.pool import ClusterPool
+def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
+    from quorate.testing.fixture_clusters import FixtureClusters
 
-    return request.config.stash.setdefault(_POOL, ClusterPool())
+    return request.config.stash.setdefault(_CLUSTERS, FixtureClusters())
 
 
 @contextmanager
@@ -132,16 +131,14 @@ def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"
     if _REPORTER in request.config.stash:
         yield request.config.stash[_REPORTER].cluster(str(request.fixturename), _spec(request.node, service))
         return
-    pool = _pool(request)
-    pooled = pool.acquire(_spec(request.node, service))
+    clusters = _clusters(request)
+    lease = clusters.acquire(_spec(request.node, service))
     try:
         if request.scope == "function":
-            _mark(request.node, pooled.cluster)
-        yield pooled.cluster
+            _mark(request.node, lease.cluster)
+        yield lease.cluster
     finally:
-        # pytest keeps the frames of a failed test, and with them its clients, which may reconnect at any time.
-        is_spoiled = request.scope == "session" or request.node.stash.get(_FAILED, False)
-        (pool.discard if is_spoiled else pool.release)(pooled)
+        clusters.release(lease, failed=request.node.stash.get(_FAILED, False))
 
 
 def _mark(item: pytest.Item, cluster: "Cluster") -> None:

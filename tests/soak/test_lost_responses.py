@@ -20,11 +20,11 @@ from tests.support.consul_agents import Consul
 from tests.support.go import build_go_program
 from tests.support.kafka_apps import APPS, require_apps
 from tests.support.processes import ROOT
+from tests.support.upstream import start_proxies
 
 from quorate.testing import RequestFaults
 from quorate.testing.kafka import KafkaService
 from quorate.testing.parts import ServiceSet
-from quorate.testing.supervisor_process import SupervisorProcess
 
 pytestmark = pytest.mark.soak
 
@@ -75,8 +75,7 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], 
     @cache
     def start(service: str) -> ServiceSet:
         address = start_original(service, tmp_path_factory.mktemp(service), stack)
-        options = [f"--services={service}", f"--upstream={service}={address}"]
-        supervisor = stack.enter_context(closing(SupervisorProcess([service], options, None)))
+        supervisor = stack.enter_context(closing(start_proxies(f"{service}={address}")))
         return stack.enter_context(closing(supervisor.connect()))
 
     with ExitStack() as stack:

@@ -34,9 +34,9 @@ def running_cluster(**services: Any) -> Iterator[Cluster]:
 
 def _assert_no_crash(cluster: Cluster) -> None:
     with closing(ControlClient(cluster.data_dir)) as control:
-        events = control.request("events")
-    exits = Counter(event["member"] for event in events if event["what"] == DOWN)
-    injected = Counter(event["member"] for event in events if event["what"] in ("kill", "stop"))
+        events = control.events()
+    exits = Counter(event.member for event in events if event.what == DOWN)
+    injected = Counter(event.member for event in events if event.what in ("kill", "stop"))
     for name in exits - injected:
         raise AssertionError(f"{name} exited by itself:\n{cluster.logs()[name].read_text(errors='replace')[-4000:]}")
 

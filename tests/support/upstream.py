@@ -12,7 +12,9 @@ from tests.support.clusters import running_ensemble
 from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS
 
+from quorate.cluster.description import ClusterDescription
 from quorate.common.address import join_host_port, split_host_port
+from quorate.ensembles.producer import Ensembles
 from quorate.inspection.kafka import KafkaClient
 from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.testing import KafkaService, kafka_admin
@@ -62,11 +64,17 @@ if __name__ == "__main__":
     asyncio.run(_reset(*sys.argv[1].split("=")))
 
 
+def start_proxies(*values: str) -> SupervisorProcess:
+    """Start a proxy for each value of ``--upstream``."""
+    upstream = {name: addresses.split(",") for name, addresses in (value.split("=") for value in values)}
+    return SupervisorProcess(ClusterDescription([Ensembles(upstream=upstream)]))
+
+
 @contextmanager
 def proxied_kafka(upstream: str) -> Iterator[KafkaService]:
     """Put the proxy for fault rules in front of a cluster, which is given as ``kafka=HOST:PORT``."""
     with (
-        closing(SupervisorProcess(["kafka"], [f"--upstream={upstream}"], None)) as supervisor,
+        closing(start_proxies(upstream)) as supervisor,
         closing(supervisor.connect()) as parts,
     ):
         yield parts.get(KafkaService)

@@ -5,13 +5,16 @@ import re
 import socket
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
-from ipaddress import IPv4Address
 from typing import Any
 
+from quorate.cluster import security
 from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
-from quorate.cluster.services import ALIASES, HOST, SERVICES, default_services
+from quorate.cluster.description import Producer
+from quorate.cluster.services import HOST, SERVICES, default_services
 from quorate.cluster.services.table import ANY_HOST
 from quorate.common.address import is_host_port
+from quorate.ensembles.producer import Ensembles
+from quorate.ensembles.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 
@@ -28,9 +31,7 @@ _STANDARD_PORTS = {
 }
 _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
-_SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
-_SECRET = re.compile(r"pass|auth$|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
-_PLAIN = re.compile(r"-?[0-9.]+[a-z]{0,2}|true|false|yes|no")
+_SETTING = re.compile(rf"(\w+)\.({KEY})=({VALUE})", re.ASCII)
 _PORT_MAX = 65536 - MAX_NODES
 _PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel")
 
@@ -124,17 +125,39 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--fsync", action="store_true", help="sync the files even in a temporary data folder")
 
 
-def words(arguments: argparse.Namespace) -> list[str]:
-    """Return the command line that gives ``quorate up`` the same values for all options of ``add_arguments``."""
-    parser = argparse.ArgumentParser()
-    add_arguments(parser)
-    found = []
-    for name, default in vars(parser.parse_args([])).items():
-        option, value = f"--{name.replace('_', '-')}", getattr(arguments, name)
-        if value != default or (name == "services" and arguments.upstream):
-            items = value if isinstance(value, list) else [value]
-            found += [option if item is True else f"{option}={item}" for item in items]
-    return found
+def producers(arguments: argparse.Namespace) -> list[Producer]:
+    """Check the options, hide the secrets among them, and return the producers of the members. Raises UsageError."""
+    return [_ensembles(arguments)]
+
+
+def _ensembles(arguments: argparse.Namespace) -> Ensembles:
+    sizes, proxied = services(arguments), upstream(arguments)
+    started = [name for name in SERVICES if name in sizes and name not in proxied]
+    own_settings = settings(arguments, started)
+    bind, host, host_ip = hosts(arguments)
+    if arguments.port_base is not None and not 1 <= arguments.port_base <= 65536 - PORTS_SPANNED:
+        raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
+    return Ensembles(
+        sizes,
+        nodes=arguments.nodes,
+        upstream=proxied,
+        ports=ports(arguments, sizes),
+        port_base=arguments.port_base,
+        settings=own_settings,
+        unset=arguments.unset,
+        security=security.read(arguments.security, started) if arguments.security else {},
+        security_file=arguments.security or "",
+        bind=bind,
+        host=host,
+        host_ip=host_ip,
+    )
+
+
+def timeout(seconds: float) -> float:
+    """Return the value of ``--timeout``. Raises UsageError unless it is positive."""
+    if not seconds > 0:
+        raise UsageError(f"--timeout: expected a positive number of seconds, found {seconds:g}")
+    return seconds
 
 
 def services(arguments: argparse.Namespace) -> dict[str, int | None]:
@@ -224,7 +247,7 @@ def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, 
 
 def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, dict[str, str]]:
     """Return the settings by service and key. Raises UsageError, which never shows a value."""
-    hide_arguments(item for item in arguments.set if _SECRET.search(item.partition("=")[0]))
+    hide_arguments(item for item in arguments.set if SECRET.search(item.partition("=")[0]))
     found: dict[str, dict[str, str]] = {}
     for position, item in enumerate(arguments.set, 1):
         name, key, value = setting(item, position, "kafka" if "kafka" in started else next(iter(started), "kafka"))
@@ -249,23 +272,7 @@ def setting(item: str, position: int, example: str = "kafka") -> tuple[str, str,
     if name not in SERVICES:
         form = _hint(name) or f", such as --set {example}.{name}.{key}=VALUE"
         raise UsageError(f"{option}: expected SERVICE.KEY=VALUE{form}")
-    if re.fullmatch(SERVICES[name].managed, key):
-        raise UsageError(f"{option}: `quorate up` manages this setting; see its options in `quorate up --help`")
-    return name, key, match[3]
-
-
-def canonical(name: str, key: str) -> tuple[str, str]:
-    """Return the one spelling of a setting's service and key."""
-    if name in ALIASES:
-        return ALIASES[name], f"eureka.{key}" if name == "eureka" else key
-    if name == "postgres":
-        return name, key.lower().replace("-", "_")
-    return name, key.lower() if name in ("sentinel", "redis") else key
-
-
-def shown(name: str, value: str) -> str:
-    """Return a setting for a message. Only a number or a switch is shown, because other values may hold secrets."""
-    return f"{name}={value}" if _PLAIN.fullmatch(value) and not _SECRET.search(name) else name
+    return *checked(match[1], match[2], match[3]), match[3]
 
 
 def hosts(arguments: argparse.Namespace) -> tuple[str, str, str]:
@@ -287,16 +294,6 @@ def hosts(arguments: argparse.Namespace) -> tuple[str, str, str]:
     if bind not in (address, ANY_HOST):
         raise UsageError(f"--advertise: {host} is {address}, but the ports listen on {bind}; add --bind {ANY_HOST}")
     return bind, host, address
-
-
-def exposure_warning(bind: str) -> str:
-    """Return a line that warns of ports that other machines can reach, or ""."""
-    if IPv4Address(bind).is_loopback:
-        return ""
-    return (
-        f"warning: the client ports listen on {bind}, by default without authentication or encryption. Anyone who "
-        "can reach them can read and change all data, and through Redis write files as your user.\n"
-    )
 
 
 def _resolve(option: str, host: str) -> str:

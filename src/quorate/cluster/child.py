@@ -1,12 +1,13 @@
 """The state that the supervisor keeps for each child process."""
 
-import socket
-from collections.abc import Callable, Mapping
-from types import MappingProxyType
+from collections.abc import Callable
 from typing import NamedTuple
 
 from quorate.cluster.launcher import Process, launch
-from quorate.cluster.services import StatusProbe
+from quorate.cluster.member import Member
+from quorate.cluster.security import secured_probes
+from quorate.cluster.services import SERVICES, StatusProbe
+from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.runtime.process.sd_notify import ELECTING
 
@@ -27,54 +28,37 @@ class RoleProbe(NamedTuple):
     """The delay in seconds before the child is restarted."""
 
 
+def _role_probe(member: Member) -> RoleProbe:
+    service = secured_probes(SERVICES[member.service], member.credentials)
+
+    def role(response: bytes) -> str:
+        status = service.status([response])
+        return status[0] if status else ""
+
+    return RoleProbe(*split_host_port(member.polled_at), service.probes[0], role, service.pause)
+
+
 class Child:
-    """A supervised process and its state."""
+    """A member's process and its state."""
 
-    def __init__(
-        self,
-        name: str,
-        address: str,
-        page: str,
-        command: list[str],
-        log: str,
-        role_probe: RoleProbe | None = None,
-        ports: Mapping[str, int] = MappingProxyType({}),
-        no_clock_advance_reason: str = "",
-    ) -> None:
-        """Describe a child that has not been started yet.
-
-        Args:
-            name: The name of the child in the status table and in control commands.
-            address: The client address that the status table shows.
-            page: The status page that the status table shows.
-            command: The program and its arguments.
-            log: The path of its log file.
-            role_probe: The way to poll its role, for a program that does not report the role itself.
-            ports: All of its ports, by name.
-            no_clock_advance_reason: The reason why tests cannot advance its clock, if any.
-        """
-        self.name = name
-        self.address = address
-        self.page = page
-        self.command = command
+    def __init__(self, member: Member) -> None:
+        self.member = member
+        self.name = member.name
         self.launch = launch
-        """Starts ``command``."""
-        self.proxy: list[str] = []
-        """For an external program: the command of a process that holds its port and applies the fault rules."""
-        self.log = log
-        self.role_probe = role_probe
+        """Starts the member's command."""
+        if member.service == "postgres":
+            from quorate.cluster import postgres_process
+
+            self.launch = postgres_process.launch
+        self.role_probe = _role_probe(member) if member.polled_at else None
         self.probe_at = 0.0
         self.after: list[Child] = []
-        """The children that must have responded before this one is started."""
-        self.prepare: Callable[[], str] = lambda: ""
-        """Called before each start. It returns the reason why the start must wait, or an empty string."""
+        """The children of ``Member.after``."""
         self.waits_because = ""
-        self.ports = ports
-        self.no_clock_advance_reason = no_clock_advance_reason
+        self.paused_process: Process | None = None
+        """The process that was paused last and has not been resumed."""
         self.off = False
         """True if the child was stopped deliberately and must not be restarted."""
-        self.fault_channel: socket.socket | None = None
-        """The socket on which its process receives injected faults (``runtime.net.faults``)."""
         self.process: Process | None = None
         self.role = DOWN
         self.reported_role = STARTING
@@ -90,6 +74,10 @@ class Child:
     def held(self) -> bool:
         """True if the child must not be started now: it waits for another child, or was stopped deliberately."""
         return self.off or not all(other.heard_at for other in self.after)
+
+    @property
+    def paused(self) -> bool:
+        return self.process is not None and self.process is self.paused_process
 
     @property
     def ours(self) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from quorate.cluster import launcher
 from quorate.errors import UsageError
 
 USUAL_PORT: Final = 31_100
@@ -84,7 +85,7 @@ class ConsoleLauncher:
         try:
             with open(self._log, "ab") as log:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-m", "quorate", "ui", *self._options],
+                    launcher.quorate("ui", *self._options),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from quorate.cluster import messages
 from quorate.cluster.data_dir import CONTROL
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
@@ -15,17 +16,6 @@ from quorate.faults import request_log
 from quorate.faults.request_log import LoggedRequest
 from quorate.faults.rule_text import never_fired
 
-_QUERIES = (
-    "describe",
-    "events",
-    "members",
-    "rules",
-    "serve",
-    "may_reset",
-    "requests",
-    "clear_requests",
-    "reset_caches",
-)
 _TIMEOUT = 30 * SECOND
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 _POLL_INTERVAL = 10 * MILLISECOND
@@ -70,14 +60,36 @@ class ControlClient:
                 f"no `quorate up` runs with the data folder {data_dir}; name one with --data-dir"
             ) from None
 
-    def request(self, what: str, **details: object) -> Any:
-        """Send a command, and return its result once it has taken effect. Raises ClusterError."""
-        if what not in _QUERIES:
-            arguments = " ".join(str(detail) for detail in details.values() if detail not in (False, []))
-            self.faults.append((time.time(), f"{what} {arguments}".strip()))
+    def send(self, command: messages.Command) -> None:
+        """Return once a command has taken effect. Like all requests, this raises ClusterError."""
+        self._exchange(command)
+
+    def members(self, service: str | None = None) -> list[messages.MemberStatus]:
+        """Return the members of a service, or all."""
+        everyone = map(messages.MemberStatus._make, self._exchange(messages.Members()))
+        return [member for member in everyone if service in (None, member.service)]
+
+    def events(self) -> list[messages.Event]:
+        return [messages.Event(*event) for event in self._exchange(messages.Events())]
+
+    def describe(self) -> messages.Access:
+        return messages.Access(*self._exchange(messages.Describe()))
+
+    def rules(self) -> list[dict[str, Any]]:
+        return list(self._exchange(messages.Rules()))
+
+    def add_rule(self, /, **fields: object) -> dict[str, Any]:
+        return dict(self._exchange(messages.AddRule(fields)))
+
+    def remove_rules(self, id: int | str | None = None) -> list[dict[str, Any]]:
+        return list(self._exchange(messages.RemoveRules(id)))
+
+    def _exchange(self, request: messages.Request) -> Any:
+        if isinstance(request, messages.Fault):
+            self.faults.append((time.time(), messages.summary(request)))
         with self._turn:
             try:
-                self._socket.sendall(json.dumps({"do": what, **details}).encode() + b"\n")
+                self._socket.sendall(messages.encode(request))
                 while b"\n" not in self._received:
                     data = self._socket.recv(1 << 16)
                     if not data:
@@ -103,14 +115,14 @@ class ControlClient:
             service: The service whose requests are returned. The default is all.
             since: The earliest time, in seconds since the Unix epoch. The default is that of the service's last reset.
         """
-        log = self.request("requests")
-        logged = request_log.read(log["folder"], log["members"], log["since"] if since is None else {})
+        log = messages.RequestLogs(*self._exchange(messages.Requests()))
+        logged = request_log.read(log.folder, log.members, log.cleared if since is None else {})
         return [each for each in logged if service in (None, each.service) and each.time >= (since or 0)]
 
     def never_fired(self, rules: Iterable[Mapping[str, Any]]) -> str | None:
         """Return a message about the described rules that never fired, or None if all did. Raises ClusterError."""
-        messages = [never_fired(row, self.requests(row["service"])) for row in rules if not row["fired"]]
-        return "\n".join(messages) or None
+        failures = [never_fired(row, self.requests(row["service"])) for row in rules if not row["fired"]]
+        return "\n".join(failures) or None
 
     def wait_for_rule(self, id_: object, timeout: float) -> str | None:
         """Wait until a rule has fired. Return the message of ``never_fired`` after ``timeout`` seconds.
@@ -120,7 +132,7 @@ class ControlClient:
         """
         until = time.monotonic() + timeout
         while True:
-            rule = next((row for row in self.request("rules") if str(row["id"]) == str(id_)), None)
+            rule = next((row for row in self.rules() if str(row["id"]) == str(id_)), None)
             if rule is None:
                 raise ClusterError(f"there is no rule {str(id_)[:40]}")
             if rule["fired"] or not time.monotonic() < until:
@@ -131,8 +143,8 @@ class ControlClient:
         """Remove ``own_rules``, or ``only`` one of them, and return their descriptions. Raises ClusterError."""
         ids = {id_ for id_ in self.own_rules if only in (None, id_)}
         self.own_rules -= ids
-        listed = [row["id"] for row in self.request("rules") if row["id"] in ids] if ids else []
-        return [row for id_ in listed for row in self.request("remove_rules", id=id_)]
+        listed = [row["id"] for row in self.rules() if row["id"] in ids] if ids else []
+        return [row for id_ in listed for row in self.remove_rules(id=id_)]
 
     def close(self) -> None:
         self._socket.close()

@@ -2,8 +2,8 @@
 
 Layout, version 4::
 
-    quorate.json     the marker: the layout version, all members' ports, the services started last and ever
-    settings.json    the values of ``--set`` and ``--security`` (``cli.up_kept_options``)
+    quorate.json     the marker: the layout version, the ensembles' ports, and the members of the last start
+    settings.json    the values of ``--set`` and ``--security`` (``ensembles.kept_options``)
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     up.log           the output of a supervisor that was started with ``--detach``
@@ -19,10 +19,11 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from quorate import __version__
+from quorate.cluster.member import LOG, Member
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UnavailableError, UsageError
@@ -37,7 +38,6 @@ KEY = "cluster.key"
 CONTROL = ".quorate.control"
 """The file that contains the path of the control socket of a running ``quorate up``."""
 SUPERVISOR_LOG = "up.log"
-MEMBER_LOG = "log"
 MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
 """The number of ports, from --port-base on, that one cluster may use."""
@@ -60,6 +60,19 @@ _Pinned = dict[int, tuple[str, int, str]]
 """For each port that the user chose: the service, the index of the member, and the name of the port."""
 
 
+class _Marker(NamedTuple):
+    """The content of the marker file."""
+
+    ports: Ports
+    """The ports of the uniform ensembles."""
+    started: Sequence[str] = ()
+    """The ensembles of the last start."""
+    used: Sequence[str] = ()
+    """The ensembles that were ever started."""
+    members: Mapping[str, str] = {}
+    """The members of the last start, each with the name of its container or ""."""
+
+
 class DataFolder:
     """A locked data directory. Raises UsageError if it is in use, unusable, or was not created by Quorate."""
 
@@ -80,12 +93,45 @@ class DataFolder:
             )
         _recorded(self._marker)  # Refuse another layout before the lock file is written.
         self.lock = self._lock()
-        self.ports, _, self._used = _recorded(self._marker)
+        self.ports, _, self._used, self._members = _recorded(self._marker)
+        self._started: list[str] = []
+        self._spare_ports = _reserved_ports()
         self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
 
     def member(self, service: str, number: int) -> str:
         """Return a member's directory."""
         return os.path.join(self.path, service, str(number))
+
+    def create_member(self, service: str, number: int) -> str:
+        """Create a member's directory if necessary, and return it. Raises UsageError."""
+        if not os.path.exists(self._marker):
+            self.mark(())  # A later start would refuse a directory that has entries but no marker.
+        try:
+            os.makedirs(self.member(service, number), exist_ok=True)
+        except OSError as error:
+            raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
+        return self.member(service, number)
+
+    def install(self, members: Sequence[Member]) -> None:
+        """Record the members of this start, and write their ``files``. Raises UsageError."""
+        self._members = {member.name: member.container for member in members}
+        self.mark(self._started)
+        try:
+            for member in members:
+                for name, text in member.files.items():
+                    path = os.path.join(member.folder, name)
+                    os.makedirs(os.path.dirname(path), exist_ok=True)
+                    _replace(path, text)
+        except OSError as error:
+            raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
+
+    def reserve_port(self) -> int:
+        """Return a free port that is not among ``self.ports``, and is not kept for later starts. Raises UsageError."""
+        taken = set(_all_ports(self.ports))
+        for port in self._spare_ports:
+            if port not in taken and not unavailable_reason(port, HOST):
+                return port
+        raise UsageError("no free port was found; stop some clusters")
 
     def choose_ports(
         self,
@@ -127,7 +173,7 @@ class DataFolder:
             return messages + self._complete(pinned)
         ports = list(_all_ports(self.ports))
         for port in ports:
-            reason = None if port in pinned else _unavailable_reason(port, HOST, self.options.bind)
+            reason = None if port in pinned else unavailable_reason(port, HOST, self.options.bind)
             reason = "it is also given with --port" if ports.count(port) > 1 else reason
             if reason:
                 raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
@@ -167,7 +213,7 @@ class DataFolder:
                     if port in pinned:
                         reason: str | None = f"it is also given to {pinned[port][0]}/{pinned[port][1] + 1}"
                     else:
-                        reason = _unavailable_reason(port, self.options.bind)
+                        reason = unavailable_reason(port, self.options.bind)
                     if reason:
                         raise UsageError(
                             f"port {port} for {endpoint} (member {number + 1}) is unavailable: {reason}; "
@@ -187,13 +233,14 @@ class DataFolder:
 
     def mark(self, started: Iterable[str]) -> None:
         """Write the marker file, listing the ``started`` services. Raises UsageError."""
-        started = list(started)
+        self._started = started = list(started)
         marker = {
             "layout": LAYOUT,
             "written_by": f"quorate {__version__}",
             "started": started,
             "used": sorted({*self._used, *started}),
             "ports": self.ports,
+            "members": self._members,
         }
         try:
             _replace(self._marker, json.dumps(marker, indent=2) + "\n")
@@ -279,7 +326,7 @@ class DataFolder:
             for number, ports in enumerate(self.ports.get(name, ()), 1):
                 for port in list({**service.ports, **ports}):
                     before = ports.get(port)
-                    reason = None if before is None else _unavailable_reason(before, HOST, bind)
+                    reason = None if before is None else unavailable_reason(before, HOST, bind)
                     if before in pinned:
                         reason = None if pinned[before] == (name, number - 1, port) else "it is given with --port"
                     if before is None or reason:
@@ -299,7 +346,7 @@ def recorded_ports(path: str) -> Ports:
     Raises:
         UsageError: The directory has no valid marker.
     """
-    ports, started, _ = _recorded(os.path.join(path, MARKER))
+    ports, started, _, _ = _recorded(os.path.join(path, MARKER))
     if not ports:
         raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir")
     return {
@@ -309,18 +356,19 @@ def recorded_ports(path: str) -> Ports:
     }
 
 
-def log_files(path: str) -> dict[str, str]:
-    """Return the logs of the members that were started last, by member, and as ``up`` that of a detached supervisor.
+def recorded_members(path: str) -> Mapping[str, str]:
+    """Return the members of the last start, each with its container's name. Raises UsageError without a marker."""
+    marker = os.path.join(path, MARKER)
+    if not os.path.exists(marker):
+        raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir")
+    return _recorded(marker).members
 
-    Raises:
-        UsageError: The directory has no valid marker.
-    """
+
+def log_files(path: str) -> dict[str, str]:
+    """Return the logs of ``recorded_members``, by member, and as ``up`` that of a detached supervisor."""
     own = os.path.join(path, SUPERVISOR_LOG)
-    return ({"up": own} if os.path.exists(own) else {}) | {
-        f"{name}/{number}": os.path.join(path, name, str(number), MEMBER_LOG)
-        for name, members in recorded_ports(path).items()
-        for number in range(1, len(members) + 1)
-    }
+    logs = {name: os.path.join(path, name, LOG) for name in recorded_members(path)}
+    return {"up": own, **logs} if os.path.exists(own) else logs
 
 
 def wait_until_unlocked(path: str, seconds: float, stop: Callable[[], object] = lambda: None) -> None:
@@ -341,16 +389,20 @@ def wait_until_unlocked(path: str, seconds: float, stop: Callable[[], object] = 
             time.sleep(0.01)
 
 
-def _recorded(marker: str) -> tuple[Ports, list[str], list[str]]:
-    """Return the marker's ports, and the services that were started last and ever. Raises UsageError."""
+def _recorded(marker: str) -> _Marker:
+    """Return the marker's content, which is empty if it does not exist. Raises UsageError."""
     try:
         with open(marker, "rb") as file:
             found = json.loads(file.read(1 << 20))
         layout = found["layout"]
         if layout == LAYOUT:
-            return _checked(found["ports"]), list(found["started"]), list(found["used"])
+            members = {**found.get("members", {})}
+            for service, number in (name.split("/") for name in members):
+                if service not in SERVICES or not number.isdigit():  # The names become paths.
+                    raise ValueError(members)
+            return _Marker(_checked(found["ports"]), list(found["started"]), list(found["used"]), members)
     except FileNotFoundError:
-        return {}, [], []
+        return _Marker({})
     except OSError as error:
         raise UsageError(f"{marker} cannot be read: {_reason(error)}") from None
     except (ValueError, KeyError, TypeError, AttributeError):
@@ -368,7 +420,7 @@ def _checked(found: Any) -> Ports:
     if not all(isinstance(port, int) and 1 <= port <= 65535 for port in numbers):
         raise ValueError(found)
     ports: Ports = {name: [{**member} for member in members] for name, members in found.items()}
-    if not numbers:
+    if ports and not numbers:
         raise ValueError(found)
     return ports
 
@@ -402,6 +454,13 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tupl
     return {}, messages
 
 
+def _reserved_ports() -> Iterator[int]:
+    """Yield the ports of one range after another, each of which is first reserved for this process."""
+    for base in random.SystemRandom().sample(_BASES, len(_BASES)):
+        if not _reserve(base, {}, HOST):
+            yield from range(base, base + PORTS_SPANNED)
+
+
 def _reserve(base: int, ports: Ports, bind: str) -> str | None:
     """Reserve the ports from ``base`` on until this process exits. Return the reason if that fails, otherwise None.
 
@@ -416,7 +475,7 @@ def _reserve(base: int, ports: Ports, bind: str) -> str | None:
         except OSError as error:
             return "another `quorate up` has reserved them" if error.errno == errno.EADDRINUSE else _reason(error)
         for port in _all_ports(ports):
-            if reason := _unavailable_reason(port, HOST, bind):
+            if reason := unavailable_reason(port, HOST, bind):
                 return f"port {port}: {reason}"
         lock.detach()
     return None
@@ -426,12 +485,12 @@ def _free_port(excluded: set[int], bind: str) -> int:
     pick = random.SystemRandom()
     for _ in range(_TRIES):
         port = pick.choice(_FREE_RANGE)
-        if port not in excluded and not _unavailable_reason(port, HOST, bind):
+        if port not in excluded and not unavailable_reason(port, HOST, bind):
             return port
     raise UsageError("no free port was found; name some with --port-base")
 
 
-def _unavailable_reason(port: int, *hosts: str) -> str | None:
+def unavailable_reason(port: int, *hosts: str) -> str | None:
     """Return the reason why a server could not listen on ``port`` at one of ``hosts``, or None if it could."""
     for host in dict.fromkeys(hosts):
         with socket.socket() as probe:

@@ -9,12 +9,10 @@ The per-user record is the directory ``$XDG_STATE_HOME/quorate/running``, with a
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorate.cluster.control_client import ClusterError, ControlClient, SupervisorTimeoutError
-from quorate.cluster.data_dir import MARKER, DataFolder
-from quorate.cluster.services import SERVICES
-from quorate.cluster.services.sentinel import master_name
+from quorate.cluster.data_dir import MARKER
 from quorate.errors import UsageError
 
 VARIABLE = "QUORATE_DATA_DIR"
@@ -36,7 +34,7 @@ class RunningCluster(NamedTuple):
     endpoints: Mapping[str, Sequence[str]]
     """Each member's ``host:port``, by endpoint: zookeeper, kv, consul, eureka, sentinel, redis or kafka."""
     credentials: Mapping[str, Mapping[str, str]]
-    """The client credentials by service (``Service.credentials``), for the services that have any."""
+    """The client credentials by service and by address, as in ``Access.credentials``."""
 
     def addresses(self, endpoint: str) -> Sequence[str]:
         """Return the ``host:port`` of each member. Raises UsageError if the cluster does not have the endpoint."""
@@ -102,27 +100,6 @@ def running() -> list[RunningCluster]:
     return list({cluster.data_dir: cluster for cluster in found if cluster is not None}.values())
 
 
-def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
-    """Return the description that the supervisor gives to ``find``."""
-
-    def endpoints(host: str) -> dict[str, list[str]]:
-        return {
-            endpoint: [f"{host}:{SERVICES[name].port(ports, endpoint)}" for ports in folder.ports[name]]
-            for name in started
-            for endpoint in SERVICES[name].endpoints
-        }
-
-    credentials = {name: dict(SERVICES[name].credentials(folder.layout(name, 1, started))) for name in started}
-    return {
-        "data_dir": os.path.realpath(folder.path),
-        "endpoints": endpoints(folder.options.local_host),
-        "advertised": endpoints(folder.options.host),
-        "credentials": {name: found for name, found in credentials.items() if found},
-        "upstream": {},
-        "master_name": master_name(folder.options),
-    }
-
-
 @contextmanager
 def recorded(data_dir: str) -> Iterator[None]:
     """List ``data_dir`` in the user's record for the duration of the block, unless the record cannot be written."""
@@ -156,12 +133,12 @@ def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
         with closing(ControlClient(data_dir)) as control:
             if not any_user and control.owner != os.geteuid():
                 return None
-            found = control.request("describe")
+            found = control.describe()
         # A copy of a running cluster's directory names the control socket of the original.
-        if not os.path.samefile(found["data_dir"], data_dir):
+        if not os.path.samefile(found.data_dir, data_dir):
             return None
     except SupervisorTimeoutError:
         raise
     except (UsageError, ClusterError, OSError):
         return None
-    return RunningCluster(found["data_dir"], control.path, found["endpoints"], found["credentials"])
+    return RunningCluster(found.data_dir, control.path, found.endpoints, found.credentials)

@@ -1,9 +1,9 @@
 """The process that starts the supervisors of one test process, so that the servers are imported only once.
 
-``testing.fork_client`` runs it, and sends it one message for each supervisor, with three descriptors: a channel, the
-standard error and the working directory. The channel is a socket. The client writes lines to it: a ``Request``, and
-then the numbers of signals to send. The supervisor has it as its standard output. The server shuts it down when the
-supervisor has ended.
+``testing.fork_client`` runs it, and sends it one message for each supervisor, with four descriptors: a channel, the
+standard error, the working directory and the cluster's description. The channel is a socket. The client writes lines to
+it: a ``Request``, and then the numbers of signals to send. The supervisor has it as its standard output. The server
+shuts it down when the supervisor has ended.
 
 The server ends when it has neither a client nor a supervisor. If the client dies, the server stops its supervisors. If
 the server dies, they stop by themselves.
@@ -44,8 +44,8 @@ _MODULES: Final = {
 class Request(NamedTuple):
     """A supervisor to start."""
 
-    options: list[str]
-    """The options of ``quorate up``, without ``--with-parent``."""
+    modules: list[str]
+    """The modules of the producers, which are imported ahead like the servers of ``services``."""
     services: list[str]
     environment: dict[str, str]
     temporary_dir: str
@@ -94,10 +94,11 @@ class _KafkaCodecs:
 class _Job:
     """A supervisor, from the client's message until its end."""
 
-    def __init__(self, channel: int, errors: int, directory: int) -> None:
+    def __init__(self, channel: int, errors: int, directory: int, description: int) -> None:
         self.channel = socket.socket(fileno=channel)
         self.errors = errors
         self.directory = directory
+        self.description = description
         self.received = b""
         self.process: launcher.Process | None = None
         self.temporary_dir = ""
@@ -141,7 +142,7 @@ class _Server:
                 self._finish(job)
 
     def _accept(self) -> None:
-        message, descriptors, _, _ = socket.recv_fds(self._client, 1, 3)
+        message, descriptors, _, _ = socket.recv_fds(self._client, 1, 4)
         if not message:
             self._accepting = False
             self._selector.unregister(self._client)
@@ -168,13 +169,15 @@ class _Server:
             self._abandon(job)
 
     def _start(self, job: _Job, request: Request) -> None:
+        for module in request.modules:
+            import_module(module)
         self._preload(request.services)
         job.temporary_dir = request.temporary_dir
-        command = [*launcher.QUORATE, "up", f"--with-parent={os.getpid()}", f"--owner={self._parent}", *request.options]
+        command = launcher.python(launcher.SUPERVISOR, str(job.description), str(os.getpid()), str(self._parent))
         output, preexec = (job.channel.fileno(), job.errors), pdeathsig.die_with_parent(signal.SIGTERM)
         os.fchdir(job.directory)
         try:
-            job.process = launcher.launch("up", command, output, request.environment, (), preexec)
+            job.process = launcher.launch("up", command, output, request.environment, [job.description], preexec)
         finally:
             os.chdir("/")
 
@@ -182,8 +185,8 @@ class _Server:
         for name in services:
             if name == "postgres":
                 continue  # None of its processes is forked.
-            if launcher.preload(name if SERVICES[name].program else SERVICES[name].command[2]):
-                for module in ("runtime.net.faults", "faults.interceptor", "cli.up_settings", *_MODULES.get(name, ())):
+            if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[0]):
+                for module in ("runtime.net.faults", "faults.interceptor", "ensembles.trial", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")
                 if name == "kafka":
                     self._codecs = self._codecs or _KafkaCodecs()
@@ -204,6 +207,7 @@ class _Server:
             self._remains.append(job.temporary_dir)
         os.close(job.errors)
         os.close(job.directory)
+        os.close(job.description)
         with job.channel:
             job.channel.shutdown(socket.SHUT_RDWR)
 

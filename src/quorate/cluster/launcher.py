@@ -21,12 +21,13 @@ from typing import NoReturn, Protocol
 
 from quorate.runtime.process import file_limits, syscalls
 
-QUORATE = [sys.executable, "-m", "quorate"]
+REDIS_PROXY = "quorate.faults.redis_proxy"
+SUPERVISOR = "quorate.cluster.owned_supervisor"
 SHARED_DESCRIPTORS: set[int] = set()
 """The descriptors that stay open in all forked descendants of this process."""
 _SERVERS = {
-    "up": (),
-    "redis": ("faults.redis_proxy", "faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
+    SUPERVISOR: (),
+    REDIS_PROXY: ("faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),
@@ -45,8 +46,7 @@ _SERVERS = {
         ),
     ),
 }
-"""The programs that are forked, and the modules that each imports while it starts. All but ``redis`` are commands."""
-_REDIS_PROXY = [sys.executable, "-m", "quorate.faults.redis_proxy"]
+"""The modules and the subcommands that are forked, and the modules that each imports while it starts."""
 _CODECS = ("encodings.idna", "encodings.utf_8_sig")
 _SIGNALS = signal.valid_signals()
 
@@ -61,6 +61,25 @@ class Process(Protocol):
     def wait(self) -> int: ...
 
     def send_signal(self, number: int, /) -> None: ...
+
+
+def python(module: str, *arguments: str) -> list[str]:
+    """Return the command that runs a module. With -P, no file in the working directory can replace a module."""
+    return [sys.executable, "-P", "-m", module, *arguments]
+
+
+def quorate(*arguments: str) -> list[str]:
+    """Return the command that runs ``quorate``."""
+    return python("quorate", *arguments)
+
+
+def _split(command: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """Return the module and the arguments of a command from ``python``. Another program has the module ""."""
+    interpreter = python("")[:-1]
+    if list(command[: len(interpreter)]) != interpreter:
+        return "", ()
+    module, *arguments = command[len(interpreter) :]
+    return module, arguments
 
 
 def launch(
@@ -81,8 +100,8 @@ def launch(
         inherited: The other descriptors that stay open in it.
         preexec: Called in the child before anything else.
     """
-    program, arguments = list(command[: len(QUORATE)]), command[len(QUORATE) :]
-    server = arguments[0] if program == QUORATE else "redis" if program == _REDIS_PROXY else ""
+    module, arguments = _split(command)
+    server = arguments[0] if module == "quorate" else module
     if server not in _SERVERS or not preload(server):
         return subprocess.Popen(
             command,
@@ -104,7 +123,7 @@ def launch(
                 preexec()
                 _reset(name, output, environment, {*inherited, *SHARED_DESCRIPTORS})
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-                _run(program, arguments)
+                _run(module, arguments)
             except BaseException as error:
                 sys.excepthook(type(error), error, error.__traceback__)
                 _flush()
@@ -116,13 +135,14 @@ def launch(
     return _Forked(pid)
 
 
-def preload(subcommand: str) -> bool:
-    """Import a subcommand, and return whether it can be forked."""
+def preload(server: str) -> bool:
+    """Import a module or a subcommand of ``_SERVERS``, and return whether it can be forked."""
     if syscalls.thread_count() != 1:
         return False
     gc.disable()  # imports create only long-lived objects
     try:
-        for name in (*([] if subcommand == "redis" else [f"cli.commands.{subcommand}"]), *_SERVERS[subcommand]):
+        import_module(server if "." in server else f"quorate.cli.commands.{server}")
+        for name in ("cli.main", *_SERVERS[server]):
             import_module(f"quorate.{name}")
         for name in _CODECS:
             import_module(name)
@@ -158,15 +178,15 @@ def _reset(name: str, output: tuple[int, int], environment: Mapping[str, str], i
     syscalls.set_process_title(f"quorate {name}")
 
 
-def _run(program: Sequence[str], arguments: Sequence[str]) -> NoReturn:
+def _run(module: str, arguments: Sequence[str]) -> NoReturn:
     """Run ``python -m MODULE`` in this process, and exit with its status."""
     sys.argv[1:] = arguments
-    sys.orig_argv = [*program, *arguments]
+    sys.orig_argv = python(module, *arguments)
     status = 0
     try:
-        if program != QUORATE:
-            del sys.modules[program[-1]]  # runpy warns of a module that is already imported.
-        runpy.run_module(program[-1], run_name="__main__")
+        if module != "quorate":
+            del sys.modules[module]  # runpy warns of a module that is already imported.
+        runpy.run_module(module, run_name="__main__")
     except SystemExit as end:
         status = int(end.code or 0)
     _flush()

@@ -6,6 +6,7 @@ runs the server, and ends all of its processes on request or when the supervisor
 """
 
 import fcntl
+import gzip
 import json
 import os
 import pwd
@@ -13,15 +14,17 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from quorate.cluster import launcher
-from quorate.cluster.services.postgres import DATA, DATABASE, HBA, PASSWORD, USER, find
+from quorate.cluster.services.postgres import CREATION, DATA, DATABASE, HBA, Database, find
 from quorate.cluster.services.table import MemberLayout
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import SOCKET
@@ -34,6 +37,7 @@ _GRACE: Final = 5 * SECOND
 _UNPRIVILEGED: Final = 65534
 """The ID of the user and the group that own no files on Linux."""
 _NEW: Final = f"{DATA}.new"
+_POLL_INTERVAL: Final = 20 * MILLISECOND
 
 
 def check_settings(layout: MemberLayout) -> None:
@@ -56,7 +60,7 @@ def launch(
 ) -> launcher.Process:
     """Start a keeper, as ``launcher.launch`` starts other members. It omits ``preexec``, which asks for SIGKILL."""
     own = {key: value for key, value in environment.items() if key != SOCKET and not key.startswith("PG")}
-    keeper = [sys.executable, "-P", "-m", __name__, *command]
+    keeper = launcher.python(__name__, *command)
     return _ProcessTree(launcher.launch(name, keeper, output, own, inherited, pdeathsig.die_with_parent(_CRASH)))
 
 
@@ -132,58 +136,107 @@ class _Keeper:
         signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
-    def create_data(self, sync: bool) -> None:
+    def create_data(self, database: Database, settings: Mapping[str, object]) -> None:
         """Create the data directory. It gets its name last, so an interruption is harmless."""
-        new = self._folder / _NEW
+        new, sync = self._folder / _NEW, settings["fsync"] != "off"
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(0o700)
         if self._account:
             os.chown(new, *self._account)
         data = f"-D{self._path / _NEW}"
-        options = [f"--username={USER}", "--auth=reject", "--encoding=UTF8", "--locale=C", "--no-sync"]
+        options = [f"--username={database.user}", "--auth=reject", "--encoding=UTF8", "--locale=C", "--no-sync"]
         self._wait(self._start("initdb", data, *options))
-        password = (self._folder / PASSWORD).read_text(encoding="ascii")
         options = ["--exit_on_error=on", "--fsync=off", "--password_encryption=scram-sha-256"]
-        statement = f"alter role {USER} password '{password}'\n"
-        self._wait(self._start("postgres", "--single", data, *options, DATABASE, text=statement))
+        script = _creation_script(database).encode()
+        self._wait(self._start("postgres", "--single", data, *options, DATABASE, text=script))
+        if database.init_files:
+            self._run_init_files(database, settings)
         if sync:
             self._wait(self._start("initdb", data, "--sync-only"))
         new.rename(self._folder / DATA)
         if sync:
             syscalls.fsync(self._descriptor)
 
+    def _run_init_files(self, database: Database, settings: Mapping[str, object]) -> None:
+        """Run each file as the image does: with psql, on a server that no client can reach yet."""
+        with tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp") as sockets:
+            if self._account:
+                os.chown(sockets, *self._account)
+            private = {"listen_addresses": "", "unix_socket_directories": sockets, "fsync": "off"}
+            server = self._start_server(_NEW, {**settings, **private})
+            target = [f"--host={sockets}", f"--port={settings['port']}", f"--username={database.user}"]
+            target.append(f"--dbname={database.name}")
+            try:
+                while server.poll() is None and self._start("pg_isready", *target).wait():
+                    time.sleep(_POLL_INTERVAL / SECOND)
+                failure = ""
+                for path in database.init_files:
+                    failure = failure or self._run_file(path, target)
+            finally:
+                server.send_signal(signal.SIGINT)
+            self._wait(server, is_server=True)
+        if failure:
+            raise UsageError(failure)
+
+    def _run_file(self, path: str, target: Sequence[str]) -> str:
+        """Give a file to psql. Return the reason if that fails, and otherwise ""."""
+        try:
+            script = Path(path).read_bytes()
+            script = gzip.decompress(script) if path.endswith(".gz") else script
+        except (OSError, EOFError) as error:
+            return f"the init file {path} cannot be read: {error}"
+        with tempfile.TemporaryFile() as errors:
+            options = ["--no-psqlrc", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", "--file=-"]
+            if not self._status(self._start("psql", *target, *options, text=script, errors=errors.fileno())):
+                return ""
+            errors.seek(0)
+            last_line = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+        return f"an init file has failed: {path}:{last_line.removeprefix('psql:<stdin>:')}"
+
     def serve(self, settings: Mapping[str, object]) -> None:
         """Run the server until it ends."""
-        data = self._path / DATA
+        self._wait(self._start_server(DATA, settings), is_server=True)
+
+    def _start_server(self, directory: str, settings: Mapping[str, object]) -> "subprocess.Popen[bytes]":
+        data = self._path / directory
         paths = {"data_directory": data, "hba_file": self._path / HBA, "external_pid_file": data / "external.pid"}
         options = [f"--{name}={value}" for name, value in {**settings, **paths}.items()]
-        self._wait(self._start("postgres", f"-D{data}", *options), is_server=True)
+        return self._start("postgres", f"-D{data}", *options)
 
-    def _start(self, program: str, *arguments: str, text: str = "") -> "subprocess.Popen[bytes]":
+    def _start(
+        self, program: str, *arguments: str, text: bytes = b"", errors: int | None = None
+    ) -> "subprocess.Popen[bytes]":
         die_with_parent, account = pdeathsig.die_with_parent(signal.SIGQUIT), self._account
 
         def before_exec() -> None:
             die_with_parent()
             signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
-        process = subprocess.Popen(
-            [self._programs / program, *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            cwd=os.sep,
-            close_fds=False,
-            user=account[0] if account else None,
-            group=account[1] if account else None,
-            extra_groups=[] if account else None,
-            preexec_fn=before_exec,
-        )
-        assert process.stdin is not None
-        with suppress(BrokenPipeError), process.stdin:
-            process.stdin.write(text.encode())
-        return process
+        # Writing to a pipe could block, and the keeper would then miss its signals.
+        with tempfile.TemporaryFile(buffering=0) as source:
+            source.write(text)
+            source.seek(0)
+            return subprocess.Popen(
+                [self._programs / program, *arguments],
+                stdin=source,
+                stdout=subprocess.DEVNULL,
+                stderr=errors,
+                cwd=os.sep,
+                close_fds=False,
+                user=account[0] if account else None,
+                group=account[1] if account else None,
+                extra_groups=[] if account else None,
+                preexec_fn=before_exec,
+            )
 
     def _wait(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> None:
         """Return if the program succeeds, and otherwise exit."""
+        if self._status(process, is_server):
+            _end_descendants()
+            sys.exit(1)
+
+    def _status(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> int:
+        """Obey the supervisor's signals until the program ends, and return its exit status."""
         while process.poll() is None:
             number = signal.sigwait(_SIGNALS)
             if number == signal.SIGTERM and is_server:
@@ -199,9 +252,17 @@ class _Keeper:
                     process.wait(_GRACE / SECOND)
                 _end_descendants()
                 signal.raise_signal(signal.SIGKILL)
-        if process.returncode:
-            _end_descendants()
-            sys.exit(1)
+        return process.returncode
+
+
+def _creation_script(database: Database) -> str:
+    """Return the statements that complete a new server. In single-user mode, each must be on one line."""
+    password = database.password.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n")
+    script = f"alter role current_user password E'{password}'\n"
+    if database.name != DATABASE:
+        name = database.name.replace('"', '""')
+        script += f'create database "{name}"\n'
+    return script
 
 
 def _end_descendants() -> None:
@@ -218,7 +279,11 @@ def main(programs: Path, file: Path) -> None:
     settings = json.loads(file.read_bytes())
     keeper = _Keeper(programs, file.parent)
     if not os.path.lexists(file.with_name(DATA)):
-        keeper.create_data(sync=settings["fsync"] != "off")
+        try:
+            keeper.create_data(Database(**json.loads(file.with_name(CREATION).read_bytes())), settings)
+        except UsageError as error:
+            sys.stderr.write(f"{error}\n")
+            sys.exit(2)  # The supervisor does not retry after a usage error.
     keeper.serve(settings)
 
 

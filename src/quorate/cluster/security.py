@@ -25,8 +25,8 @@ _PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
 """Java would expand ``${…}``, and its SASL mechanisms disagree about other characters."""
 
 
-def read_tables(file: str, started: Collection[str]) -> dict[str, Any]:
-    """Return the checked tables of a file for ``--security``, by service. Raises UsageError."""
+def read(file: str, started: Collection[str]) -> dict[str, Security]:
+    """Return the content of a file for ``--security``, by service. Raises UsageError."""
     from quorate.common import toml
 
     tables = toml.load(file)
@@ -36,8 +36,17 @@ def read_tables(file: str, started: Collection[str]) -> dict[str, Any]:
         if name not in started or name == "redis":
             expected = ", ".join(other for other in started if other != "redis")
             raise ConfigError(f"[{name}]: expected one of the started services {expected}", file)
-    _parse(tables, file)
-    return tables
+    return _parse(tables, file)
+
+
+def table_of(security: Security) -> dict[str, Any]:
+    """Return a service's table, in which form a data folder keeps it."""
+    table: dict[str, Any] = {"tls": security.tls, "mutual": security.mutual}
+    if security.users:
+        table["password"] = security.password
+    if others := {user: password for user, password in security.users.items() if user != ADMIN}:
+        table["users"] = others
+    return table
 
 
 def _parse(tables: Mapping[str, Any], file: str) -> dict[str, Security]:
@@ -93,8 +102,10 @@ def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:
         from quorate.runtime.tls.context import client_context
 
         context = client_context(credentials["ca"], credentials.get("certificate", ""), credentials.get("key", ""))
-    login = service.login if "password" in credentials else None
-    prefix = login.request(credentials["password"]) if login else b""
+    login = service.login if credentials.get("password") else None
+    if login and login.anonymous_status and credentials.get("mechanism", "PLAIN") != "PLAIN":
+        service, login = service._replace(status=login.anonymous_status), None
+    prefix = login.request(credentials) if login else b""
     rest = login.skip if login else bytes
 
     def secured(probe: StatusProbe) -> StatusProbe:

@@ -17,13 +17,14 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
 from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
 from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.control import ControlServer
 from quorate.cluster.launcher import Process, Proxied, launch
+from quorate.cluster.member import Member
 from quorate.cluster.status import Prober
 from quorate.common.settings import JAVA_OPTIONS
 from quorate.common.text_table import table
@@ -59,12 +60,14 @@ _PROBE_INTERVAL_FAST = 50 * MILLISECOND
 _PROBE_INTERVAL_START = 5 * MILLISECOND
 """The same until the cluster is first ready. A master, its replicas and the sentinels start one after another."""
 _USAGE_ERROR = 2
+_IMAGE_PREFIXES = ("KAFKA_", "ZOO", "CONSUL_", "REDIS_")
+"""The prefixes of the variables that configure a server in a container."""
 _FULL_BYTES = 1 << 16
 """With less free space than this, a log may lack its member's last lines."""
 
 
 class Supervisor:
-    """Starts ``children`` and keeps them running until a stop signal.
+    """Starts ``members`` and keeps them running until a stop signal.
 
     ``ready`` is called once, when all are serving.
     """
@@ -72,7 +75,7 @@ class Supervisor:
     def __init__(
         self,
         title: str,
-        children: list[Child],
+        members: Sequence[Member],
         lock: int,
         ready: Callable[[], None],
         stop_seconds: float = STOP_TIMEOUT / SECOND,
@@ -81,7 +84,6 @@ class Supervisor:
         network: bool = False,
         parent: int | None = None,
         owner: int = 0,
-        description: Mapping[str, object] | None = None,
         console: ConsoleLauncher | None = None,
         repeat_table: bool = True,
         ready_seconds: float = math.inf,
@@ -90,7 +92,7 @@ class Supervisor:
 
         Args:
             title: The heading of the status table.
-            children: The processes to run.
+            members: The servers to run.
             lock: A file descriptor that children inherit, so that its lock is held as long as any of them runs.
             ready: Called once, when all children are serving.
             stop_seconds: The time that children get to stop before they are killed.
@@ -98,7 +100,6 @@ class Supervisor:
             network: Whether to enable network and clock faults.
             parent: The PID of the parent process, if its exit is to stop the cluster.
             owner: The process for which ``parent`` has started the cluster, if that is another one.
-            description: What the control socket tells ``cluster.discovery`` about the cluster.
             console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
                 serving, and each later change is one line.
@@ -108,10 +109,11 @@ class Supervisor:
         self._ready_seconds = ready_seconds
         self._shown: dict[str, str] = {}
         """The role of each child in the last output."""
-        self._description = description or {}
         self._console = console
         self._title = title
-        self._children = children
+        self._children = children = [Child(member) for member in members]
+        for child in children:
+            child.after = [other for other in children if other.name in child.member.after]
         self._lock = lock
         self._ready: Callable[[], None] | None = ready
         self._selector = selectors.DefaultSelector()
@@ -155,7 +157,7 @@ class Supervisor:
                     folder.name,
                     self._control_file,
                     self._network,
-                    self._description,
+                    self._console.faults_api if self._console else {},
                     self._stop,
                     self._owner,
                 )
@@ -221,12 +223,12 @@ class Supervisor:
             late = sorted((child for child in self._children if not child.serves), key=lambda child: child.held)
             raise QuorateError(
                 f"not ready within {self._ready_seconds:g} s: {_roles(late)}; "
-                f"the log {late[0].log} ends with: {_last_line(late[0].log)}"
+                f"the log {late[0].member.log} ends with: {_last_line(late[0].member.log)}"
             )
         elif self._show_at is not None and self._show_due(self._show_at) <= now:
             self._show()
         if self._control is not None:
-            self._control.poll()
+            self._control.socket.poll()
 
     def _show_due(self, changed: float) -> float:
         return changed if self._ready is None else max(changed, self._started_at + _QUIET_START / SECOND)
@@ -254,7 +256,7 @@ class Supervisor:
         if self._parent is not None:
             times.append(time.monotonic() + _PARENT_POLL_INTERVAL / SECOND)
         if self._control is not None:
-            times.append(self._control.deadline)
+            times.append(self._control.socket.deadline)
         return min(*times, self._prober.deadline)
 
     def _listen(self, child: Child, path: str) -> None:
@@ -300,7 +302,7 @@ class Supervisor:
         self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_INTERVAL / SECOND, on_response)
 
     def _start(self, child: Child) -> None:
-        reported, child.waits_because = child.waits_because, child.prepare()
+        reported, child.waits_because = child.waits_because, child.member.prepare()
         if child.waits_because:
             if child.waits_because != reported:
                 _print(f"{child.name} is not started yet: {child.waits_because}\n")
@@ -309,25 +311,28 @@ class Supervisor:
         listener, path = self._sockets[child.name]
         # Discard the last reports of the previous process.
         _drain(listener)
-        # The caller's Java options are meant for its own programs, and must not reconfigure the members.
-        environment = {name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS}
-        if not child.proxy:
+        environment = _environment(child.member)
+        if not child.member.proxy:
             environment |= {SOCKET: path, WATCHDOG: str(SILENT_AFTER // MICROSECOND)}
         child.reported_role = STARTING
         child.served = False
         child.probe_at = 0.0
         inherited = [self._lock]
         theirs: socket.socket | None = None
-        if self._control is not None and self._network and (child.ours or child.proxy):
-            theirs, state = self._control.open_fault_channel(child)
+        if self._control is not None and self._network and (child.ours or child.member.proxy):
+            theirs, state = self._control.faults.open_channel(child)
             environment[FAULTS] = f"{theirs.fileno()} {state.decode()}"
             inherited.append(theirs.fileno())
-        with open(child.log, "ab") as log, theirs or nullcontext():
+        with open(child.member.log, "ab") as log, theirs or nullcontext():
             output = log.fileno(), log.fileno()
             try:
-                child.process = child.launch(child.name, child.command, output, environment, inherited, self._preexec)
-                if child.proxy:
-                    proxy = launch(f"{child.name} proxy", child.proxy, output, environment, inherited, self._preexec)
+                child.process = child.launch(
+                    child.name, child.member.command, output, environment, inherited, self._preexec
+                )
+                if child.member.proxy:
+                    proxy = launch(
+                        f"{child.name} proxy", child.member.proxy, output, environment, inherited, self._preexec
+                    )
                     child.process = Proxied(child.process, proxy)
             except OSError as error:
                 raise QuorateError(f"{child.name} cannot be started: {error.strerror}") from None
@@ -350,10 +355,10 @@ class Supervisor:
                 f"{child.name} {_describe_exit(status)} and stays down until it is started with `quorate fault start`\n"
             )
             return
-        last = _last_line(child.log)
+        last = _last_line(child.member.log)
         child.deaths += 1
         if self._ready is not None and (status == _USAGE_ERROR or child.deaths >= _START_TRIES):
-            raise QuorateError(f"{child.name} does not start; its log {child.log} ends with: {last}")
+            raise QuorateError(f"{child.name} does not start; its log {child.member.log} ends with: {last}")
         # Back off only for a child that dies without ever serving.
         delay, child.backoff = (
             (child.role_probe.pause if child.role_probe is not None else 0.0, FIRST_BACKOFF / SECOND)
@@ -379,7 +384,9 @@ class Supervisor:
         rows = [("member", "pid", "role", "client", "page", "log")]
         for child in self._children:
             pid = str(child.process.pid) if child.process is not None else "-"
-            rows.append((child.name, pid, child.role, child.address, child.page, child.log))
+            member = child.member
+            name = f"{member.name} ({member.container})" if member.container else member.name
+            rows.append((name, pid, child.role, member.address or "-", member.page, member.log))
         serving = sum(child.role not in NOT_SERVING for child in self._children)
         _print(f"{self._title}: {serving} of {len(self._children)} serve\n{table(rows)}")
 
@@ -407,6 +414,16 @@ class Supervisor:
                     _print(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
                 _signal(child, signal.SIGKILL)
                 process.wait()
+
+
+def _environment(member: Member) -> dict[str, str]:
+    """Return a member's variables. Those that the caller has for its own programs must not reconfigure it."""
+    hidden = _IMAGE_PREFIXES if member.container else ()
+    inherited = {
+        name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS and not name.startswith(hidden)
+    }
+    network = member.network.environment() if member.network else {}
+    return {**inherited, **member.environment, **network}
 
 
 def _roles(children: list[Child]) -> str:

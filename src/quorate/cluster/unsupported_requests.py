@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.data_dir import MEMBER_LOG
+from quorate.cluster.member import LOG
 from quorate.common.health import UNSUPPORTED_REQUEST
 from quorate.common.time_units import MILLISECOND, SECOND
 
@@ -23,7 +23,7 @@ def explanations(lines: Iterable[str]) -> list[str]:
 @contextmanager
 def reported(data_dir: str, report: Callable[[str], None]) -> Iterator[None]:
     """Report each explanation that is logged during the block once, and soon, because its client may never give up."""
-    offsets = {path: path.stat().st_size for path in Path(data_dir).glob(f"kafka/*/{MEMBER_LOG}")}
+    offsets = {path: path.stat().st_size for path in Path(data_dir).glob(f"kafka/*/{LOG}")}
     shown: set[str] = set()
     ended = threading.Event()
 

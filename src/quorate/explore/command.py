@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 
+from quorate.cluster import messages
 from quorate.explore import failures, state
 from quorate.explore.process import KeptProcess
 from quorate.explore.subject import Ending, RuleFields, Run
@@ -33,14 +34,14 @@ class Command:
         with self.cluster() as (data_dir, environment), closing(ServiceSet(data_dir)) as parts:
             os.mkdir(folder := os.path.join(data_dir, "verdict"))
             with closing(KeptProcess(self.words, failures.environment(environment, folder))) as process:
-                parts.control.request("command", pid=process.pid)
-                added = parts.control.request("add_rule", **rule) if rule else {}
+                parts.control.send(messages.TestProcess(process.pid))
+                added = parts.control.add_rule(**rule) if rule else {}
                 started = time.monotonic()
                 status = process.run(limit, self.stopped)
                 duration = time.monotonic() - started
                 # A stalled run is judged before it is ended, which may itself make an assertion fail.
                 requests = parts.control.requests(since=0)
-                fired = any(row["fired"] for row in parts.control.request("rules") if row["id"] == added.get("id"))
+                fired = any(row["fired"] for row in parts.control.rules() if row["id"] == added.get("id"))
                 if status != 0:
                     output = process.output()
                     evidence = failures.read(folder, process.pid, output, clients={one.pid for one in requests})
@@ -55,5 +56,5 @@ class Command:
                     if killed and outcome is Ending.UNCLASSIFIED and failures.reports_a_kill(status, output):
                         outcome = Ending.NOT_RESTARTED
                     return Run(outcome, failure, requests, fired, duration, None, process.pid)
-            parts.control.request("remove_rules", id=None)
+            parts.control.remove_rules(id=None)
             return Run(Ending.PASSED, "", requests, fired, duration, state.capture(parts, requests), process.pid)

@@ -117,12 +117,12 @@ class SingleTest(Reporter):
         if rule := self._order["rule"]:
             control = self._clusters[self._order["fixture"]]._running().control
             ancestor = {"ancestor": os.getpid()} if rule["action"] == "kill_client" else {}
-            added = control.request("add_rule", **rule, **ancestor)
+            added = control.add_rule(**rule, **ancestor)
         self._write(began=time.time())
         yield
         self._write(ended=time.time())
         if rule:
-            self._write(fired=any(row["fired"] for row in control.request("remove_rules", id=added["id"])))
+            self._write(fired=any(row["fired"] for row in control.remove_rules(id=added["id"])))
         elif faults := [what for cluster in self._clusters.values() for _, what in cluster.faults]:
             self._write(skipped=f"the test injects a fault itself ({faults[0]}), and the search tries no pairs")
 

@@ -94,7 +94,7 @@ class _Test:
             requests = [one for _, log in logs for one in log if began <= one.time <= ended]
             requests.sort(key=lambda one: one.time)
             # A run that did not reach its end has left its rule.
-            fired = facts.get("fired", any(row["fired"] for parts, _ in logs for row in parts.control.request("rules")))
+            fired = facts.get("fired", any(row["fired"] for parts, _ in logs for row in parts.control.rules()))
             states = [state.capture(parts, log) for parts, log in logs if outcome is Ending.PASSED]
             final = state.State(*([one for each in column for one in each] for column in zip(*states, strict=True)))
             return Run(outcome, failure, requests, fired, duration, final, process.pid)

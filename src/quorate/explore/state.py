@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
-from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
 from quorate.faults.request_log import LoggedRequest
 from quorate.inspection.errors import NotFoundError
@@ -153,10 +152,10 @@ def _undeleted(requests: Sequence[LoggedRequest]) -> Counter[str]:
 
 def _consul(parts: ServiceSet, keys: Sequence[str], _: Sequence[LoggedRequest]) -> Iterator[StoredValue]:
     consul = parts.get(RegistryService)
-    port = split_host_port(consul.addresses[0])[1]
+    agent = consul.addresses[0]
     for key in filter(None, keys):
         try:
-            (found,) = consul._request(port, "GET", f"/v1/kv/{quote(key, errors='surrogateescape')}?consistent")
+            (found,) = consul._request(agent, "GET", f"/v1/kv/{quote(key, errors='surrogateescape')}?consistent")
         except ClusterError as error:
             if ": 404 " in str(error):
                 continue

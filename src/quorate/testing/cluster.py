@@ -1,18 +1,18 @@
 """A local cluster that lives as long as a test or a test session needs it."""
 
 import asyncio
-import json
+import math
 import os
-import tempfile
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
 from typing import Literal
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services.table import ADMIN
+from quorate.cluster.description import ClusterDescription, Producer
+from quorate.ensembles.producer import Ensembles
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
@@ -83,11 +83,21 @@ class Cluster:
             raise UsageError(
                 f"the cluster has no service; expected one of {', '.join(arguments)}, such as Cluster(zookeeper=3)"
             )
-        self._specs = {name: part for spec in specs for name, part in spec.services.items()}
-        self._security = _security_file(self._specs)
-        self._kept_data_dir = None if data_dir is None else os.fspath(data_dir)
-        self._log_level = log_level
-        self._fsync = fsync
+        by_service = {name: part for spec in specs for name, part in spec.services.items()}
+        kept_dir = os.fspath(data_dir or "")
+        description = ClusterDescription([_ensembles(by_service)], kept_dir, fsync=fsync, log_level=log_level)
+        self._initialize(description, by_service)
+
+    @classmethod
+    def _of(cls, producer: Producer) -> "Cluster":
+        """Return a temporary cluster of any members, which is not started yet."""
+        cluster = cls.__new__(cls)
+        cluster._initialize(ClusterDescription([producer]), {})
+        return cluster
+
+    def _initialize(self, description: ClusterDescription, specs: Mapping[str, Spec]) -> None:
+        self._description = description
+        self._specs = specs
         self._parts: ServiceSet | None = None
         self._supervisor: SupervisorProcess | None = None
         self.data_dir = ""
@@ -103,22 +113,14 @@ class Cluster:
         """
         if self.running:
             raise ClusterError("the cluster is already running")
-        options = [] if timeout is None else ["--timeout", str(timeout)]
-        with ExitStack() as files:
-            if self._security:
-                security = files.enter_context(tempfile.NamedTemporaryFile("w", encoding="utf-8"))
-                security.write(self._security)
-                security.flush()
-                options += ["--security", security.name]
-            self._supervisor = self._supervisor or self._launch(options)
-            self.data_dir = self._supervisor.data_dir
-            try:
-                self._parts = self._supervisor.connect(self._specs)
-            except BaseException as error:
-                self.close()
-                if isinstance(error, ClusterError) and self._security:
-                    raise ClusterError(str(error).replace(f"{security.name}: ", "")) from None
-                raise
+        description = self._description._replace(timeout=math.inf if timeout is None else timeout)
+        self._supervisor = SupervisorProcess(description)
+        self.data_dir = self._supervisor.data_dir
+        try:
+            self._parts = self._supervisor.connect(self._specs)
+        except BaseException:
+            self.close()
+            raise
         _RUNNING.add(self)
         return self
 
@@ -127,15 +129,6 @@ class Cluster:
         self.data_dir = data_dir
         self._parts = ServiceSet(data_dir, self._specs)
         _RUNNING.add(self)
-
-    def _launch(self, further: Sequence[str] = ()) -> SupervisorProcess:
-        options = ["--log-level", self._log_level, *_options(self._specs), *["--fsync"] * self._fsync]
-        return SupervisorProcess(self._specs, [*options, *further], self._kept_data_dir)
-
-    def _start_ahead(self) -> None:
-        """Let the members start before ``start`` is called, unless their passwords would have to stay in a file."""
-        if not self._security:
-            self._supervisor = self._launch()
 
     @property
     def running(self) -> bool:
@@ -189,10 +182,10 @@ class Cluster:
     def heal(self) -> None:
         """End all cuts, delays and rules, and restart or resume all members. Return once all of them are serving."""
         control = self._running().control
-        control.request("heal")
-        for row in control.request("members"):
-            control.request("resume" if row["pid"] else "start", member=row["name"])
-        control.request("serve")
+        control.send(messages.Heal())
+        for row in control.members():
+            control.send(messages.Resume(row.name) if row.pid else messages.Start(row.name))
+        control.send(messages.Serve())
 
     @property
     def faults(self) -> Sequence[tuple[float, str]]:
@@ -209,7 +202,7 @@ class Cluster:
 
     def logs(self) -> dict[str, Path]:
         """Return the path of each member's log, by member name."""
-        return {row["name"]: Path(row["log"]) for row in self._running().control.request("members")}
+        return {row.name: Path(row.log) for row in self._running().control.members()}
 
     def close(self) -> None:
         """Stop all processes, and remove the temporary directory."""
@@ -248,27 +241,16 @@ def owners(values: Iterable[object]) -> list[Cluster]:
     return [cluster for cluster in _RUNNING if cluster._parts in found]
 
 
-def _options(specs: Mapping[str, Spec]) -> list[str]:
-    """Return the options of ``quorate up`` for the sizes, ports and settings."""
-    options = ["--services", ",".join(f"{name}={spec.nodes}" for name, spec in specs.items())]
+def _ensembles(specs: Mapping[str, Spec]) -> Ensembles:
+    """Return the producer for the specifications of the services. Raises UsageError."""
+    settings: dict[str, dict[str, str]] = {name: {} for name in specs}
+    security = {}
     for name, spec in specs.items():
-        if spec.port:
-            options += ["--port", f"{name}={spec.port}"]
         booleans = ("no", "yes") if isinstance(spec, Sentinel | Redis) else ("false", "true")
         for key, value in spec.config.items():
-            own = key.removeprefix("kv.") if name == "kv" else key
-            options += ["--set", f"{name}.{own}={text_of(value, booleans)}"]
-    return options
-
-
-def _security_file(specs: Mapping[str, Spec]) -> str:
-    """Return the content of the file for ``quorate up --security``, or "" if none is needed."""
-    lines = []
-    for name, spec in specs.items():
-        security = spec.security
-        if name != "redis" and (security.users or security.tls):
-            lines += [f"[{name}]", f"tls = {text_of(security.tls)}", f"mutual = {text_of(security.mutual)}"]
-            for user, password in security.users.items():
-                key = "password" if user == ADMIN else f"users.{json.dumps(user, ensure_ascii=False)}"
-                lines.append(f"{key} = {json.dumps(password, ensure_ascii=False)}")
-    return "\n".join(lines)
+            settings[name][key.removeprefix("kv.") if name == "kv" else key] = text_of(value, booleans)
+        if name != "redis" and (spec.security.users or spec.security.tls):
+            security[name] = spec.security
+    sizes = {name: spec.nodes for name, spec in specs.items()}
+    ports = {name: spec.port for name, spec in specs.items() if spec.port}
+    return Ensembles(sizes, ports=ports, settings=settings, security=security)

@@ -9,8 +9,8 @@ from http.client import HTTPConnection, HTTPSConnection
 from typing import Any, Final
 from urllib.parse import quote
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services.consul import STATUS_PATH
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
 from quorate.faults import HELPER
@@ -30,10 +30,6 @@ class RegistryService(HostsService):
     name = "consul"
 
     @property
-    def _host(self) -> str:
-        return split_host_port(self.addresses[0])[0]
-
-    @property
     def consul(self) -> str:
         """The addresses of Consul's API, as ``host:port,host:port,…``. ``/v1/agent`` is local to each of them."""
         return self.hosts
@@ -42,8 +38,8 @@ class RegistryService(HostsService):
     def eureka(self) -> Sequence[str]:
         """The service URLs for Eureka clients. With ACLs, they contain the token."""
         login = f"admin:{quote(self.token, safe='')}@" if self.token else ""
-        ports = [member.ports.get("eureka") or member.ports["http"] for member in self.members]
-        return [f"{self._scheme}://{login}{self._host}:{port}/eureka/" for port in ports]
+        rows = [row for row in self._control.members(self.name) if row.address]
+        return [f"{self._scheme}://{login}{row.endpoints.get('eureka', row.address)}/eureka/" for row in rows]
 
     @property
     def token(self) -> str | None:
@@ -54,19 +50,21 @@ class RegistryService(HostsService):
     def _scheme(self) -> str:
         return "https" if self.ca_file else "http"
 
-    def _single_port(self) -> int:
-        """Return the HTTP port for a client that takes only one address: that of a running follower, if any."""
+    def _single_address(self) -> str:
+        """Return the address for a client that takes only one: that of a running follower, if any."""
         leading = self._leading()
-        return min(self.members, key=lambda member: (not member.pid, member in leading)).ports["http"]
+        reachable = [member for member in self.members if member.address]
+        return min(reachable, key=lambda member: (not member.pid, member in leading)).address
 
     def py_consul_config(self) -> dict[str, Any]:
         """Return the arguments for py-consul: ``Consul(**registry.py_consul_config())``.
 
         py-consul takes only one address. It gets that of a follower, so that a test can kill the leader.
         """
+        host, port = split_host_port(self._single_address())
         return {
-            "host": self._host,
-            "port": self._single_port(),
+            "host": host,
+            "port": port,
             "token": self.token,
             "scheme": self._scheme,
             "verify": self.ca_file or True,
@@ -81,7 +79,7 @@ class RegistryService(HostsService):
         """
         values = {
             "CONSUL_HOSTS": self.consul,
-            "CONSUL_HTTP_ADDR": f"{self._scheme}://{self._host}:{self._single_port()}",
+            "CONSUL_HTTP_ADDR": f"{self._scheme}://{self._single_address()}",
             "CONSUL_HTTP_TOKEN": self.token,
             "CONSUL_CACERT": self.ca_file,
             "CONSUL_CLIENT_CERT": self.certificate_file,
@@ -97,26 +95,26 @@ class RegistryService(HostsService):
         """
         super().advance(seconds)
         # This write is ordered after the servers' expiries in the log.
-        self._request(self.leader.ports["http"], "DELETE", "/v1/kv/quorate/advance")
-        for row in self._control.request("members"):
-            if row["address"] in self.addresses and row["serves"] and not row["lost"]:
-                wait_for(partial(self._is_synced, row["ports"]["http"]), f"{row['name']} did not update the catalog")
+        self._request(self.leader.address or self._single_address(), "DELETE", "/v1/kv/quorate/advance")
+        for row in self._control.members():
+            if row.address in self.addresses and row.serves and not row.lost:
+                wait_for(partial(self._is_synced, row.address), f"{row.name} did not update the catalog")
 
-    def _is_synced(self, port: int) -> bool:
+    def _is_synced(self, address: str) -> bool:
         """Return whether the catalog shows the checks of an agent with their current status."""
-        node = self._request(port, "GET", "/v1/agent/self")["Config"]["NodeName"]
-        local = self._request(port, "GET", "/v1/agent/checks").values()
-        listed = {one["CheckID"]: one["Status"] for one in self._request(port, "GET", f"/v1/health/node/{node}")}
+        node = self._request(address, "GET", "/v1/agent/self")["Config"]["NodeName"]
+        local = self._request(address, "GET", "/v1/agent/checks").values()
+        listed = {one["CheckID"]: one["Status"] for one in self._request(address, "GET", f"/v1/health/node/{node}")}
         listed.pop("serfHealth", None)
         return listed == {one["CheckID"]: one["Status"] for one in local}
 
-    def _request(self, port: int, method: str, path: str, body: Any = None) -> Any:
-        """Send a request to the member with this HTTP port, and return its JSON. Raises ClusterError."""
+    def _request(self, address: str, method: str, path: str, body: Any = None) -> Any:
+        """Send a request to the member with this address, and return its JSON. Raises ClusterError."""
         context = self.ssl_context()
         connection = (
-            HTTPSConnection(self._host, port, timeout=TIMEOUT / SECOND, context=context)
+            HTTPSConnection(address, timeout=TIMEOUT / SECOND, context=context)
             if context
-            else HTTPConnection(self._host, port, timeout=TIMEOUT / SECOND)
+            else HTTPConnection(address, timeout=TIMEOUT / SECOND)
         )
         headers = {"User-Agent": HELPER} | ({"X-Consul-Token": self.token} if self.token else {})
         try:
@@ -129,30 +127,22 @@ class RegistryService(HostsService):
             raise ClusterError(f"{method} {path}: {response.status} {text}")
         return json.loads(text) if text else None
 
-    def _remains(self) -> object:
-        tokens = [self._request(one.ports["http"], "GET", STATUS_PATH)["tokens_replaced"] for one in self.members]
-        get = partial(self._request, self.leader.ports["http"], "GET")
-        paths = ["catalog/services", "query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
-        nodes = {node["Node"] for node in get("/v1/catalog/nodes?consistent")}
-        checks = {(check["Node"], check["CheckID"], check["Status"]) for check in get("/v1/health/state/any")}
-        return tokens, nodes, checks, get(STATUS_PATH)["lock_delays"], [get(f"/v1/{path}") for path in paths]
-
     def reset(self) -> None:
         """Delete all keys and sessions, all instances and checks, and the nodes that clients have registered."""
         super().reset()
-        leader = partial(self._request, self.leader.ports["http"])
+        leader = partial(self._request, self.leader.address or self._single_address())
         # The keys go first, because the end of a session would start the lock delay of those that it holds.
         leader("DELETE", "/v1/kv/?recurse=true")
         for session in leader("GET", "/v1/session/list"):
             leader("PUT", f"/v1/session/destroy/{session['ID']}")
-        agents = [partial(self._request, member.ports["http"]) for member in self.members if member.pid]
+        agents = [partial(self._request, member.address) for member in self.members if member.pid and member.address]
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
             # An agent would register its own services and checks again.
             for agent in agents:
                 for kind in ("service", "check"):
                     paths = [f"/v1/agent/{kind}/deregister/{quote(id_)}" for id_ in agent("GET", f"/v1/agent/{kind}s")]
                     list(threads.map(partial(agent, "PUT"), paths))
-            servers = {f"node-{number}" for number in range(1, len(self.members) + 1)}
+            servers = {agent["Name"] for agent in leader("GET", "/v1/agent/members")}
             own = {("consul", node, "consul") for node in servers}
             # Eureka instances in different services may share an ID, and each request removes only one of them.
             instances = Counter(
@@ -169,4 +159,4 @@ class RegistryService(HostsService):
             list(threads.map(remove, instances))
         for node in {node["Node"] for node in leader("GET", "/v1/catalog/nodes")} - servers:
             leader("PUT", "/v1/catalog/deregister", {"Node": node})
-        self._control.request("reset_caches")
+        self._control.send(messages.ResetCaches())

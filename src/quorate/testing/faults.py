@@ -43,7 +43,7 @@ class FaultRule:
     @property
     def fired(self) -> int:
         """The number of requests that have got the fault."""
-        return next((int(row["fired"]) for row in self._control.request("rules") if row["id"] == self._id), self._fired)
+        return next((int(row["fired"]) for row in self._control.rules() if row["id"] == self._id), self._fired)
 
     def wait(self, timeout: float = 60.0) -> None:
         """Return once the rule has fired. Raises AssertionError if it has not after ``timeout`` seconds."""
@@ -80,7 +80,7 @@ class RequestFaults:
         self._service = service
 
     def _add(self, action: str, operation: str, **fields: object) -> FaultRule:
-        added = self._control.request("add_rule", service=self._service, action=action, operation=operation, **fields)
+        added = self._control.add_rule(service=self._service, action=action, operation=operation, **fields)
         return FaultRule(self._control, added["id"])
 
     def drop_response(self, operation: str, **selection: Unpack[Selection]) -> FaultRule:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate import builds
-from quorate.cluster import fork_server
+from quorate.cluster import fork_server, launcher
 from quorate.runtime.process import fork, syscalls
 
 _READ_AT_START: Final = (builds.VARIABLE, "PYTHON", "COV", "LANG", "LC_", "TZ", "LD_", "GLIBC_", "MALLOC_", "OPENSSL_")
@@ -88,7 +88,7 @@ class _Client:
             with theirs:
                 self._socket, self._state = ours, state
                 socket.send_fds(ours, [b"\0"], descriptors)
-                command = [sys.executable, "-m", fork_server.__name__, str(theirs.fileno()), str(os.getpid())]
+                command = launcher.python(fork_server.__name__, str(theirs.fileno()), str(os.getpid()))
                 # In its own group, it survives Ctrl-C, and can clean up after a SIGKILL of this group.
                 server = subprocess.Popen(
                     command,
@@ -118,8 +118,8 @@ class _Client:
 _client: Final = _Client()
 
 
-def start(request: fork_server.Request, errors: int) -> ForkedSupervisor | None:
-    """Start a supervisor with the standard error ``errors``, or return None if this system cannot. Raises OSError."""
+def start(request: fork_server.Request, description: int, errors: int) -> ForkedSupervisor | None:
+    """Start a supervisor with these two descriptors, or return None if this system cannot. Raises OSError."""
     if not (attributes := syscalls.inherited_attributes()):
         return None
     variables = {name: value for name, value in request.environment.items() if name.startswith(_READ_AT_START)}
@@ -127,7 +127,8 @@ def start(request: fork_server.Request, errors: int) -> ForkedSupervisor | None:
     supervisor = ForkedSupervisor(ours)
     try:
         with theirs, syscalls.working_directory() as directory:
-            _client.submit((sys.executable, attributes, variables), [theirs.fileno(), errors, directory], errors)
+            descriptors = [theirs.fileno(), errors, directory, description]
+            _client.submit((sys.executable, attributes, variables), descriptors, errors)
         supervisor._send(request)
         _client.supervisors.add(supervisor)
     except BaseException:

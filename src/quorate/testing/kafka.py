@@ -2,12 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 from typing import Any, TypeVar
 
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services import HOST
 from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
@@ -191,25 +190,18 @@ class KafkaService(HostsService):
         Unlike the high watermark, it includes the records that are not committed yet. A paused broker raises OSError.
         """
         sample = f'kafka_log_log_logendoffset{{partition="{partition}",topic="{topic}"}} '
-        return {number: value for number, _, value in self._samples(sample)}
-
-    def _samples(self, *prefixes: str) -> list[tuple[int, str, int]]:
-        """Return the member number, name and value of the running members' metrics that begin with a prefix."""
-        rows = {row["name"]: row for row in self._control.request("members")}
-        with ExitStack() as stack:
-            connections = {}
-            for number, member in enumerate(self.members, 1):
-                if (row := rows[member.name])["pid"]:
-                    connection = HTTPConnection(HOST, row["ports"]["metrics"], timeout=TIMEOUT / SECOND)
-                    connections[number] = stack.enter_context(closing(connection))
+        offsets: dict[int, int] = {}
+        for row in self._control.members(self.name):
+            if "metrics" not in row.ports:
+                raise ClusterError(f"{row.name} has no port for metrics, from which the offsets are read")
+            if row.pid:
+                with closing(HTTPConnection(row.host, row.ports["metrics"], timeout=TIMEOUT / SECOND)) as connection:
                     connection.request("GET", "/metrics")
-            return [
-                (number, name, int(value))
-                for number, connection in connections.items()
-                for line in connection.getresponse().read().decode().splitlines()
-                if line.startswith(prefixes)
-                for name, value in [line.rsplit(" ", 1)]
-            ]
+                    lines = connection.getresponse().read().decode().splitlines()
+                for line in lines:
+                    if line.startswith(sample):
+                        offsets[row.number] = int(line.removeprefix(sample))
+        return offsets
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""
@@ -228,7 +220,7 @@ class KafkaService(HostsService):
                 raise NotFoundError(f"topic {topic} has no partition {partition}")
             number = partitions[partition].leader
             # A broker may still name a leader that has just been killed.
-            if not number or not self[number].pid:
+            if number is None or not self[number].pid:
                 raise RetriableError(f"partition {partition} of {topic} has no leader")
             return await work(client, self[number])
 
@@ -330,14 +322,6 @@ class KafkaService(HostsService):
         if self._spec is not None and self._mechanism.startswith("SCRAM"):
             users = self._spec.security.users
             self._run(lambda client: kafka_admin.add_scram_users(client, self._mechanism, users))
-
-    def _has_clients(self) -> bool:
-        return self._run(kafka_admin.has_clients)
-
-    def _remains(self) -> object:
-        return self._samples(
-            "quorate_kafka_setting_changes_total", "kafka_controller_kafkacontroller_activebrokercount"
-        )
 
 
 def _encoded(value: bytes | str | None) -> bytes | None:

@@ -95,13 +95,6 @@ async def _open_transactions(client: KafkaClient) -> list[tuple[str, str]]:
     ]
 
 
-async def has_clients(client: KafkaClient) -> bool:
-    """Return whether a transaction is open, or a group has members."""
-    responses = (await _request_all(client, Api.LIST_GROUPS, {})).values()
-    states = {row["group_state"] for response in responses for row in response["groups"]}
-    return bool(states - {"Empty", "Dead"} or await _open_transactions(client))
-
-
 async def delete_data(client: KafkaClient) -> None:
     """Abort all transactions, and delete all groups and all topics except Kafka's own."""
 

@@ -4,8 +4,9 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, Final, Protocol, TypeVar
+from typing import ClassVar, Final, Protocol, TypeVar
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -64,59 +65,58 @@ class Member:
     def __hash__(self) -> int:
         return hash(self.name)
 
-    def _status(self) -> dict[str, Any]:
-        found: dict[str, Any] = next(row for row in self._control.request("members") if row["name"] == self.name)
-        return found
+    def _status(self) -> messages.MemberStatus:
+        return next(row for row in self._control.members() if row.name == self.name)
 
     @property
     def address(self) -> str:
         """The client address, as ``host:port``."""
-        return str(self._status()["address"])
+        return self._status().address
 
     @property
     def ports(self) -> dict[str, int]:
         """All of the member's ports, by name."""
-        return dict(self._status()["ports"])
+        return dict(self._status().ports)
 
     @property
     def role(self) -> str:
         """The current role, as ``quorate up`` shows it."""
-        return str(self._status()["role"])
+        return self._status().role
 
     @property
     def pid(self) -> int:
         """The process ID, or 0 while the member is not running."""
-        return int(self._status()["pid"])
+        return self._status().pid
 
     @property
     def log(self) -> str:
         """The path of the log file."""
-        return str(self._status()["log"])
+        return self._status().log
 
     def kill(self) -> None:
         """Kill the member with SIGKILL. It stays down until ``start``."""
-        self._control.request("kill", member=self.name)
+        self._control.send(messages.Kill(self.name))
 
     def stop(self) -> None:
         """Stop the member gracefully with SIGTERM. It stays down until ``start``."""
-        self._control.request("stop", member=self.name)
+        self._control.send(messages.Stop(self.name))
 
     def start(self) -> None:
         """Start the member again, and return once it is serving, or has started and cannot reach a quorum."""
-        self._control.request("start", member=self.name)
-        self._control.request("serve", members=[self.name])
+        self._control.send(messages.Start(self.name))
+        self._control.send(messages.Serve([self.name]))
 
     def pause(self) -> None:
         """Freeze the process with SIGSTOP."""
-        self._control.request("pause", member=self.name)
+        self._control.send(messages.Pause(self.name))
 
     def resume(self) -> None:
         """Undo ``pause``, and return once the member is serving, unless it cannot reach a quorum.
 
         After a long pause, it may then find that the others have dropped it, and rejoin them.
         """
-        self._control.request("resume", member=self.name)
-        self._control.request("serve", members=[self.name])
+        self._control.send(messages.Resume(self.name))
+        self._control.send(messages.Serve([self.name]))
 
     def cut(self, *others: "Member", clients: bool = False) -> None:
         """Partition the member from other members. Connections stay open, and their data arrives after ``heal``.
@@ -125,14 +125,14 @@ class Member:
             others: The members to cut it off from. The default is all other members of all services.
             clients: Whether to cut it off from its clients too.
         """
-        self._control.request("cut", member=self.name, others=[other.name for other in others], clients=clients)
+        self._control.send(messages.Cut(self.name, others=[other.name for other in others], clients=clients))
 
     def delay(self, ms: int) -> None:
         """Delay the member's network traffic by ``ms`` milliseconds.
 
         The delay applies to everything that the member receives, and everything that it sends to clients.
         """
-        self._control.request("delay", member=self.name, ms=ms)
+        self._control.send(messages.Delay(self.name, ms=ms))
 
 
 class Service:
@@ -153,10 +153,10 @@ class Service:
         self._client = parts.client
         self._spec = parts.specs.get(self.name)
         self._credentials = parts.credentials.get(self.name, {})
-        prefix = f"{self.name}/"
-        rows = [row for row in control.request("members") if row["name"].startswith(prefix)]
-        self.members: Sequence[Member] = [Member(control, row["name"]) for row in rows]
-        self.addresses: Sequence[str] = [row["address"] for row in rows]
+        rows = control.members(self.name)
+        self.members: Sequence[Member] = [Member(control, row.name) for row in rows]
+        self._by_number = {row.number: Member(control, row.name) for row in rows}
+        self.addresses: Sequence[str] = [row.address for row in rows if row.address]
         """Each member's client address, as ``host:port``."""
         self.ca_file = self._credentials.get("ca")
         """With TLS, the path of the CA's certificate. Otherwise None."""
@@ -189,21 +189,20 @@ class Service:
         return {f"{prefix}_{name}": value for name, value in values.items() if value}
 
     def __getitem__(self, number: int) -> Member:
-        """Return a member by its number, which starts at 1 as in ``service/number``. Raises IndexError."""
-        if not 1 <= number <= len(self.members):
-            raise IndexError(f"there is no member {number}, expected 1 to {len(self.members)}")
-        return self.members[number - 1]
+        """Return a member by its number, as in ``service/number``. Raises IndexError."""
+        if number not in self._by_number:
+            raise IndexError(f"there is no member {number}, expected one of {', '.join(map(str, self._by_number))}")
+        return self._by_number[number]
 
     def __iter__(self) -> Iterator[Member]:
         return iter(self.members)
 
     def _leading(self) -> list[Member]:
-        rows = {row["name"]: row for row in self._control.request("members")}
+        rows = {row.name: row for row in self._control.members()}
         return [
             member
             for member in self.members
-            if rows[member.name]["role"] in (*self.leader_roles, PROXY)
-            and 2 * rows[member.name]["lost"] < len(self.members)
+            if rows[member.name].role in (*self.leader_roles, PROXY) and 2 * rows[member.name].lost < len(self.members)
         ]
 
     @property
@@ -240,9 +239,9 @@ class Service:
 
         Return once this service's running members are serving, unless they are too few for a quorum.
         """
-        self._control.request("heal")
+        self._control.send(messages.Heal())
         running = [member.name for member in self.members if member.pid]
-        self._control.request("serve", members=running)
+        self._control.send(messages.Serve(running))
 
     def advance(self, seconds: float) -> None:
         """Advance the service's clock, and return once everything that is due has expired.
@@ -252,7 +251,7 @@ class Service:
         Raises:
             ClusterError: The service's clock cannot be advanced.
         """
-        self._control.request("advance", service=self.name, seconds=seconds)
+        self._control.send(messages.Advance(self.name, seconds=seconds))
 
     @property
     def faults(self) -> RequestFaults:
@@ -269,20 +268,12 @@ class Service:
 
     def reset(self) -> None:
         """Delete everything that clients have stored, and the log of their requests."""
-        self._control.request("clear_requests", service=self.name)
+        self._control.send(messages.ClearRequests(self.name))
 
     # ---- Hooks for ``Cluster``
 
     def _prepare(self) -> None:
         """Finish the start, once all members are serving."""
-
-    def _has_clients(self) -> bool:
-        """Return whether the members know of a client that may still act."""
-        return False
-
-    def _remains(self) -> object:
-        """Return the state that clients can change and ``reset`` does not restore, for comparison."""
-        raise NotImplementedError
 
 
 class HostsService(Service):

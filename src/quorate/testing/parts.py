@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.testing.blocking_client import BlockingClient
 from quorate.testing.consul import RegistryService
@@ -38,12 +39,12 @@ class ServiceSet:
         self.control = ControlClient(data_dir)
         self.client = BlockingClient()
         self.specs = specs or {}
-        description = self.control.request("describe")
-        self.credentials: Mapping[str, Mapping[str, str]] = description["credentials"]
-        self.upstream: Mapping[str, Sequence[str]] = description["upstream"]
+        description = self.control.describe()
+        self.credentials: Mapping[str, Mapping[str, str]] = description.credentials
+        self.upstream: Mapping[str, Sequence[str]] = description.upstream
         """The addresses of the servers behind a proxy, by service. The one member of such a service is its proxy."""
-        self.master_name: str = description["master_name"]
-        self.names = list(dict.fromkeys(row["name"].partition("/")[0] for row in self.control.request("members")))
+        self.master_name: str = description.master_name
+        self.names = list(dict.fromkeys(row.service for row in self.control.members()))
         self._made: dict[type[Service], Service] = {}
 
     def _missing(self, kind: type[Service]) -> list[str]:
@@ -60,8 +61,9 @@ class ServiceSet:
         return part
 
     def all(self) -> list[Service]:
-        """Return all running services."""
-        return [self.get(kind) for kind in SERVICE_TYPES.values() if not self._missing(kind)]
+        """Return all running services that clients can reach."""
+        running = [self.get(kind) for kind in SERVICE_TYPES.values() if not self._missing(kind)]
+        return [service for service in running if service.addresses]
 
     def reset(self, name: str | None = None) -> None:
         """Delete the data of the service ``name``, or of all running services that are not upstream.
@@ -69,7 +71,7 @@ class ServiceSet:
         Raises:
             QuorateError: The reset failed, the service is upstream, or the cluster was started without ``--faults``.
         """
-        self.control.request("may_reset", service=name and SERVICE_TYPES[name].name)
+        self.control.send(messages.MayReset(SERVICE_TYPES[name].name if name else ""))
         for service in [self.get(SERVICE_TYPES[name])] if name else self.all():
             if service.name not in self.upstream:
                 service.reset()

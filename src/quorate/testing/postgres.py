@@ -5,9 +5,10 @@ import shutil
 import subprocess
 from functools import cached_property
 from typing import Final
+from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services.postgres import DATABASE, USER, find
+from quorate.cluster.services.postgres import find
 from quorate.common.time_units import SECOND
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Service
@@ -18,10 +19,10 @@ _CLIENTS: Final = f"pg_stat_activity where client_port is not null and datname i
 _ROLL_BACK: Final = (
     r"select format('rollback prepared %L', gid) from pg_prepared_xacts where database = current_database() \gexec"
 )
-_RECREATE: Final = rf"""
+_RECREATE: Final = r"""
 select format('drop database %I with (force)', datname) from pg_database where not datistemplate \gexec
 -- Since version 15, the default strategy writes the whole template to the log, which is slower.
-select 'create database {DATABASE} template template0'
+select format('create database %I template template0', :'name')
     || case when :SERVER_VERSION_NUM >= 150000 then ' strategy file_copy' else '' end \gexec
 """
 _REMAINS: Final = """
@@ -42,36 +43,42 @@ class PostgresService(Service):
 
     @property
     def url(self) -> str:
-        """The URL of the database ``postgres``, with the superuser's name and password."""
-        return f"postgresql://{USER}:{self._credentials['password']}@{self.addresses[0]}/{DATABASE}"
+        """The URL of the database, with the superuser's name and password."""
+        user, password, database = (quote(self._credentials[key], safe="") for key in ("user", "password", "database"))
+        return f"postgresql://{user}:{password}@{self.addresses[0]}/{database}"
 
     def env(self) -> dict[str, str]:
         """Return ``DATABASE_URL``, and libpq's variables.
 
         They are ``PGHOST``, ``PGPORT``, ``PGUSER``, ``PGPASSWORD``, ``PGDATABASE`` and ``PGSSLMODE``.
         """
-        host, _, port = self.addresses[0].rpartition(":")
+        return {"DATABASE_URL": self.url, **self._libpq_variables(self.addresses[0])}
+
+    def _libpq_variables(self, address: str) -> dict[str, str]:
+        host, _, port = address.rpartition(":")
+        login = self._parts.credentials[address]
         return {
-            "DATABASE_URL": self.url,
             "PGHOST": host,
             "PGPORT": port,
-            "PGUSER": USER,
-            "PGPASSWORD": self._credentials["password"],
-            "PGDATABASE": DATABASE,
+            "PGUSER": login["user"],
+            "PGPASSWORD": login["password"],
+            "PGDATABASE": login["database"],
             "PGSSLMODE": "disable",
         }
 
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create an empty one. Roles remain."""
-        for database in self._execute("select distinct database from pg_prepared_xacts").splitlines():
-            self._execute(_ROLL_BACK, database)
-        self._execute(_RECREATE)
+        for address in self.addresses:
+            for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
+                self._execute(address, _ROLL_BACK, database)
+            self._execute(address, _RECREATE)
 
     def _has_clients(self) -> bool:
-        return bool(self._execute(f"select pid from {_CLIENTS}"))
+        return bool(self._execute(self.addresses[0], f"select pid from {_CLIENTS}"))
 
-    def _remains(self) -> object:
-        return self._execute(_REMAINS)
+    def _server_state(self) -> str:
+        """Return what clients can change and ``reset`` does not restore, for comparison."""
+        return self._execute(self.addresses[0], _REMAINS)
 
     @cached_property
     def _psql(self) -> str:
@@ -79,18 +86,20 @@ class PostgresService(Service):
             return found
         raise ClusterError(f"psql is neither in {find()} nor on the PATH; install PostgreSQL's client programs")
 
-    def _execute(self, script: str, database: str = _OWN_DATABASE) -> str:
+    def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:
         """Return the output of a script for psql, which needs no driver. Raises ClusterError."""
         # A variable such as PGSERVICE would lead to another server.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
-        environment |= {**self.env(), "PGDATABASE": database, "PGGSSENCMODE": "disable"}
+        variables = self._libpq_variables(address)
+        environment |= {**variables, "PGDATABASE": database, "PGGSSENCMODE": "disable"}
         command = [self._psql, "--no-psqlrc", "--no-password", "-qAt", "--set=ON_ERROR_STOP=1"]
+        command.append(f"--set=name={variables['PGDATABASE']}")
         try:
             done = subprocess.run(
                 command, input=script, env=environment, capture_output=True, encoding="utf-8", timeout=TIMEOUT / SECOND
             )
         except subprocess.TimeoutExpired:
-            raise ClusterError(f"PostgreSQL at {self.addresses[0]}: no response in {TIMEOUT / SECOND:g} s") from None
+            raise ClusterError(f"PostgreSQL at {address}: no response in {TIMEOUT / SECOND:g} s") from None
         if done.returncode:
-            raise ClusterError(f"PostgreSQL at {self.addresses[0]}: {' '.join(done.stderr.split())}")
+            raise ClusterError(f"PostgreSQL at {address}: {' '.join(done.stderr.split())}")
         return done.stdout

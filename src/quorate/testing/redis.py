@@ -4,10 +4,8 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
-from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from quorate.cluster.services.sentinel import STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -21,8 +19,6 @@ _QUERY_TIMEOUT: Final = 1 * SECOND
 """The timeout for one sentinel's view, which is asked again or replaced by the others'."""
 _PERIODS: Final = ("INFO-PERIOD", "PUBLISH-PERIOD")
 _DISCOVERY_PERIOD: Final = 100 * MILLISECOND
-_MASTER_SETTINGS: Final = (b"name", b"port", b"quorum", b"down-after-milliseconds", b"failover-timeout")
-_MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num-other-sentinels")
 
 
 class _RespService(Service):
@@ -44,7 +40,8 @@ class _RespService(Service):
 
     def _pipeline(self, address: str, *commands: tuple[str, ...], timeout: float = TIMEOUT / SECOND) -> list[Any]:
         """Return the replies to commands that share a connection. Raises InspectionError."""
-        client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=self.password or "")
+        password = self._parts.credentials.get(address, {}).get("password", "")
+        client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=password)
         return self._client.run(client.execute(address, *self._greeting, *commands))[len(self._greeting) :]
 
 
@@ -65,24 +62,14 @@ class RedisService(_RespService):
     def reset(self) -> None:
         """Delete all keys, scripts and functions."""
         super().reset()
-        master = self.leader.address
-        self._command(master, "FLUSHALL")
-        with suppress(InspectionError):  # Redis 6 has no functions.
-            self._command(master, "FUNCTION", "FLUSH")
+        for master in wait_for(self._leading, f"none of {', '.join(self.addresses)} became the master"):
+            if master.address:
+                self._command(master.address, "FLUSHALL")
+                with suppress(InspectionError):  # Redis 6 has no functions.
+                    self._command(master.address, "FUNCTION", "FLUSH")
         for member in self.members:
-            if member.pid:
+            if member.pid and member.address:
                 self._command(member.address, "SCRIPT", "FLUSH")
-
-    def _has_clients(self) -> bool:
-        lines = [line for address in self.addresses for line in self._command(address, "CLIENT", "LIST").splitlines()]
-        ours = (b" name=sentinel-", b" flags=S", b" flags=M ", b" cmd=client")
-        return any(not any(mark in line for mark in ours) for line in lines)
-
-    def _remains(self) -> object:
-        return [
-            (_mapping(self._command(address, "CONFIG", "GET", "*")), self._command(address, "ACL", "LIST"))
-            for address in self.addresses
-        ]
 
 
 class SentinelService(_RespService):
@@ -115,7 +102,7 @@ class SentinelService(_RespService):
         def agreed() -> Member | None:
             views = self._views()
             # Unless a partition prevents it, wait for all sentinels, because a client may ask any of them.
-            partitioned = any(row["lost"] for row in self._control.request("members"))
+            partitioned = any(row.lost for row in self._control.members())
             if not partitioned and len({view[b"port"] for view in views}) > 1:
                 return None
             named = Counter(view[b"port"] for view in views if b"down" not in view[b"flags"])
@@ -179,24 +166,6 @@ class SentinelService(_RespService):
     def _set_periods(self, periods: dict[str, int]) -> None:
         for address in self.addresses:
             self._command(address, "SENTINEL", "DEBUG", *(str(word) for pair in periods.items() for word in pair))
-
-    def _remains(self) -> object:
-        # Some of SENTINEL SET's options cannot be read back. The lists of known servers may be saved later.
-        states = [Path(member.log).with_name(STATE_FILE).read_bytes().splitlines() for member in self.members]
-        saved = [{line for line in lines if not line.startswith(b"sentinel known-")} for lines in states]
-        return saved, [
-            (
-                [
-                    [_mapping(master)[name] for name in _MASTER_SETTINGS + _MASTER_STATE]
-                    for master in self._command(address, "SENTINEL", "MASTERS")
-                ],
-                self._command(address, "SENTINEL", "CONFIG", "GET", "*"),
-                self._command(address, "SENTINEL", "DEBUG"),
-                [line for line in self._command(address, "INFO", "sentinel").splitlines() if b"simulate" in line],
-                self._command(address, "ACL", "LIST"),
-            )
-            for address in self.addresses
-        ]
 
 
 def _mapping(reply: list[bytes]) -> dict[bytes, bytes]:

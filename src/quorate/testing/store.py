@@ -39,7 +39,3 @@ class KvService(HostsService):
                 return await work(client)
 
         return self._client.run(run(self.leader.address))
-
-    def _remains(self) -> object:
-        found = self._run(Client.status)
-        return [found[name] for name in ("keys", "leases", "delays", "intents", "watches")]

@@ -1,13 +1,15 @@
-"""The ``quorate up`` process behind ``Cluster`` and ``quorate run``."""
+"""The supervisor behind ``Cluster`` and ``quorate run``."""
 
 import os
+import pickle
 import subprocess
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 
+from quorate.cluster import launcher
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.description import ClusterDescription
 from quorate.cluster.fork_server import Request, remove_remains
-from quorate.cluster.launcher import QUORATE
 from quorate.cluster.services import SERVICES
 from quorate.testing import fork_client
 from quorate.testing.parts import ServiceSet
@@ -15,38 +17,39 @@ from quorate.testing.specs import Spec
 
 
 class SupervisorProcess:
-    """A ``quorate up`` that runs until ``close``. If this process is killed, it stops and cleans up by itself.
+    """A supervisor that runs until ``close``. If this process is killed, it stops and cleans up by itself.
 
     It has its own process group, so it survives Ctrl-C for the tests' teardown. In the caller's group, its exit could
     also orphan that group, to which the kernel then sends SIGHUP if one of its processes is stopped.
     """
 
-    def __init__(self, services: Iterable[str], options: Sequence[str], data_dir: str | None) -> None:
-        """Start the process. Any thread may do so.
-
-        Args:
-            services: The names of the services that ``options`` start.
-            options: The options of ``quorate up`` that describe the services.
-            data_dir: A directory that is kept, or None for a temporary one.
-        """
-        self._temporary = not data_dir
-        self.data_dir = data_dir or os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
+    def __init__(self, description: ClusterDescription) -> None:
+        """Start the process. Any thread may do so."""
+        if not description.data_dir:
+            data_dir = os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
+            description = description._replace(data_dir=data_dir, temporary=True)
+        self.data_dir = description.data_dir
         self.warnings: list[str] = []
         """The warnings that it has printed, once ``connect`` has returned."""
-        self._services = list(services)
+        self._temporary = description.temporary
+        self._services = description.services
         self._owner = os.getpid()
-        directory = [f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
-        options = ["--faults", "--no-safeguards", *options, *directory]
-        request = Request(options, self._services, os.environ.copy(), self.data_dir if self._temporary else "")
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
-        self._process = fork_client.start(request, self._errors.fileno()) or subprocess.Popen(
-            [*QUORATE, "up", f"--with-parent={os.getpid()}", *options],
-            bufsize=0,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=self._errors,
-            process_group=0,
-        )
+        modules = [type(producer).__module__ for producer in description.producers]
+        request = Request(modules, self._services, os.environ.copy(), self.data_dir if self._temporary else "")
+        with tempfile.TemporaryFile() as file:
+            pickle.dump(description, file)
+            file.flush()
+            file.seek(0)
+            self._process = fork_client.start(request, file.fileno(), self._errors.fileno()) or subprocess.Popen(
+                launcher.python(launcher.SUPERVISOR, str(file.fileno()), str(self._owner), str(self._owner)),
+                bufsize=0,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=self._errors,
+                pass_fds=[file.fileno()],
+                process_group=0,
+            )
 
     def connect(self, specs: Mapping[str, Spec] | None = None) -> ServiceSet:
         """Wait until the services are ready for clients, and return them. Raises QuorateError."""
@@ -60,7 +63,7 @@ class SupervisorProcess:
         descriptor = self._errors.fileno()
         lines = os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode("utf-8", "replace").splitlines()
         if not is_ready:
-            reason = lines[-1].removeprefix("quorate: ") if lines else "no output"
+            reason = lines[-1] if lines else "no output"
             raise ClusterError(f"the cluster does not start: {reason}")
         self.warnings = [line for line in lines if line.startswith("warning: ")]
         parts = ServiceSet(self.data_dir, specs)
@@ -69,8 +72,10 @@ class SupervisorProcess:
                 # Only an external program can be missing. The search raises the error that says how to install it.
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
+            # Containers need not form one ensemble, and find each other only as their own configuration says.
+            in_containers = {member.service for member in parts.control.members() if member.container}
             for service in parts.all():
-                if service.name not in parts.upstream:
+                if service.name not in parts.upstream and service.name not in in_containers:
                     service._prepare()
         except BaseException:
             parts.close()

@@ -6,10 +6,9 @@ from typing import Any, Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.table import ADMIN
-from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
 from quorate.inspection.errors import NotEmptyError, NotFoundError
-from quorate.inspection.zookeeper import ZooKeeperClient, four_letter_word
+from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
@@ -103,9 +102,9 @@ class ZooKeeperService(HostsService):
         connected clients.
         """
         super().advance(seconds)
-        for row in self._control.request("members"):
-            if row["name"].startswith("zookeeper/") and row["serves"] and not row["lost"]:
-                self._run(ZooKeeperClient.sync, row["address"])
+        for row in self._control.members(self.name):
+            if row.address and row.serves and not row.lost:
+                self._run(ZooKeeperClient.sync, row.address)
 
     def reset(self) -> None:
         """Delete all znodes except those of the servers. It fails if an ACL forbids that."""
@@ -124,21 +123,3 @@ class ZooKeeperService(HostsService):
                         await delete(client, f"/{name}")
 
         self._run(work)
-
-    def _remains(self) -> object:
-        async def work(client: ZooKeeperClient) -> object:
-            # Below /zookeeper are the quotas and the dynamic configuration.
-            paths = ["/", "/zookeeper", *await client.descendants("/zookeeper")]
-            return [(path, (await client.get(path)).data, await client.acl(path)) for path in paths]
-
-        return self._run(work)
-
-    def _has_clients(self) -> bool:
-        registry = self._parts.specs.get("consul")
-        own = registry.nodes if registry else 0
-        listings = [
-            self._client.run(four_letter_word(host, port, b"cons", self.ssl_context(), TIMEOUT / SECOND))
-            for host, port in map(split_host_port, self.addresses)
-        ]
-        # A server that refuses the word or the connection does not even list this connection.
-        return not all("queued=" in each for each in listings) or "".join(listings).count("sid=") > own

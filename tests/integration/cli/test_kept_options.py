@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.up_kept_options import FILE, KeptOptions
 from quorate.cluster.data_dir import MARKER
+from quorate.ensembles.kept_options import FILE, KeptOptions
 from quorate.errors import UsageError
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli import up_format
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services import redis, redis_folders
+from quorate.ensembles import formatting
 from quorate.errors import UsageError
 
 RDB_HEAD = b"REDIS0011\xfa\x09redis-ver\x057.2.4\xfa\x0aredis-bits\xc0\x40\xfa\x05ctime\xc2\xff\xfe\xfa\x6b"
@@ -82,9 +82,9 @@ def test_a_failover_outlasts_the_folders_of_the_sentinels(folder: DataFolder) ->
 @pytest.mark.parametrize("deleted", ["redis/1", "redis/1/appendonlydir"])
 def test_an_emptied_master_restarts_only_as_a_replica(folder: DataFolder, deleted: str) -> None:
     shutil.rmtree(Path(folder.path, deleted))
-    assert "it has lost its data" in up_format.prepare(folder, "redis", 1)
+    assert "it has lost its data" in formatting.prepare(folder, "redis", 1)
     elect(folder, 2)
-    assert not up_format.prepare(folder, "redis", 1)
+    assert not formatting.prepare(folder, "redis", 1)
     assert masters(folder)[port(folder, 1)] == port(folder, 2)
 
 

@@ -118,7 +118,7 @@ def test_configuration_error_stops_all_members(start: Callable[..., Platform]) -
     platform = start("serving", "mistaken")
     status, output = platform.ended()
     assert status == 1
-    log = platform.folder / "2.log"
+    log = platform.folder / "2/log"
     assert output.endswith(
         f"error: member/2 does not start; its log {log} ends with: member: the configuration is wrong\n"
     )

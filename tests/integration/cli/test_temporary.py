@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.support.commands import TIMEOUT_S, Commands
 
-from quorate.cli.commands.up import _temporary
+from quorate.cluster.start import _temporary
 
 
 @pytest.mark.parametrize("name", ["mine", "mine/.", "new/../mine", "new/../mine/.", "new/../.", "link"])

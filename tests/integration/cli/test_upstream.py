@@ -22,18 +22,18 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.processes import free_ports
-from tests.support.upstream import original
+from tests.support.upstream import original, start_proxies
 
 from quorate.cli.main import main
-from quorate.cluster.upstream import Upstream
 from quorate.common.address import split_host_port
+from quorate.ensembles.upstream import Upstream
 from quorate.errors import QuorateError, UsageError
-from quorate.testing import Kafka, Sentinel
+from quorate.testing import Cluster, Kafka, Sentinel
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
+from quorate.testing.kafka_admin import add_scram_users
 from quorate.testing.parts import ServiceSet
 from quorate.testing.redis import RedisService, SentinelService
-from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
 
 pytestmark = pytest.mark.slow
@@ -59,7 +59,7 @@ def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         else:
             folder = tmp_path_factory.mktemp("originals")
             values = [stack.enter_context(original(name, folder / name)) for name in SERVICES]
-        supervisor = SupervisorProcess([*SERVICES, "redis"], [f"--upstream={value}" for value in values], None)
+        supervisor = start_proxies(*values)
         stack.callback(supervisor.close)
         yield stack.enter_context(closing(supervisor.connect()))
 
@@ -116,7 +116,7 @@ def test_consul_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> None
 def test_rules_reach_the_master_that_a_sentinel_announces(parts: ServiceSet, protocol: int) -> None:
     sentinel, key = parts.get(SentinelService), f"points-{protocol}"
     options: dict[str, Any] = {"password": sentinel.password, "protocol": protocol, "retry": Retry(NoBackoff(), 0)}
-    parts.control.request("add_rule", service="redis", action="drop_response", operation="INCRBY", key=key)
+    parts.control.add_rule(service="redis", action="drop_response", operation="INCRBY", key=key)
     sentinels = redis.Sentinel(sentinel.hosts, sentinel_kwargs=options, **options)
     with sentinels.sentinels[0] as direct, sentinels.master_for(sentinel.env()["REDIS_SENTINEL_MASTER"]) as master:
         with pytest.raises(redis.ConnectionError):
@@ -199,3 +199,13 @@ def test_options_without_effect_are_refused(
     for words in (["up", f"--data-dir={tmp_path}", *options.split()], ["run", *options.split(), "--", "true"]):
         assert main(words) == 2
         assert message in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_status_of_a_broker_whose_login_is_scram(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(kafka=Kafka(sasl="SCRAM-SHA-256")) as cluster:
+        cluster.kafka._run(lambda client: add_scram_users(client, "SCRAM-SHA-256", {"shop": "secret"}))
+        for name, value in {"MECHANISM": "SCRAM-SHA-256", "USERNAME": "shop", "PASSWORD": "secret"}.items():
+            monkeypatch.setenv(f"KAFKA_SASL_{name}", value)
+        with closing(start_proxies(f"kafka={cluster.kafka.hosts}")) as proxy, closing(proxy.connect()):
+            assert main(["status", f"--data-dir={proxy.data_dir}", "--wait=60"]) == 0

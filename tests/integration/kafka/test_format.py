@@ -15,13 +15,13 @@ from tests.integration.kafka.cluster_helpers import configure
 from tests.integration.kafka.test_deletion_safety import RECORDS, create, read, startup_error
 from tests.support.kafka import CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Node
 
-from quorate.cli import up_format
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool import server
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services.table import ClusterOptions
 from quorate.common.settings import IgnoredSettings
 from quorate.consensus.paxos.host import JOINING
+from quorate.ensembles import formatting
 from quorate.errors import UsageError
 from quorate.kafka.quorum.member import FOLDER
 from quorate.node.kafka import directories
@@ -193,7 +193,7 @@ def test_up_founds_a_cluster_only_if_no_member_has_metadata(tmp_path: Path, monk
         folder.choose_ports(3, None)
         folder.write(["kafka"])
         for number in (1, 2, 3):
-            up_format.prepare(folder, "kafka", number)
+            formatting.prepare(folder, "kafka", number)
         os.close(folder.lock)
         (cluster,) = {directories.survey(load(str(member / "server.properties"))).cluster_id for member in members}
         return cluster, [any(member.rglob(JOINING)) for member in members]

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli import up_format
 from quorate.cluster.data_dir import DataFolder
 from quorate.consensus.paxos.members import PaxosMember
+from quorate.ensembles import formatting
 from quorate.errors import CorruptionError, UsageError
 from quorate.node.store import config as nodeconfig
 from quorate.node.store import directory
@@ -87,7 +87,7 @@ def test_up_founds_a_store_only_if_no_member_has_data(tmp_path: Path) -> None:
         folder.choose_ports(3, None)
         folder.write(["kv"])
         for number in (1, 2, 3):
-            up_format.prepare(folder, "kv", number)
+            formatting.prepare(folder, "kv", number)
         os.close(folder.lock)
         return [directory.check_owner(nodeconfig.load(str(file))).founder for file in files]
 

@@ -17,7 +17,7 @@ from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import ConnectionLoss
 from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.processes import wait_until
-from tests.support.upstream import original
+from tests.support.upstream import original, start_proxies
 
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
@@ -27,7 +27,6 @@ from quorate.runtime.process import syscalls
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.parts import ServiceSet
-from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
 
 pytestmark = pytest.mark.slow
@@ -59,8 +58,8 @@ def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             yield stack.enter_context(closing(ServiceSet(cluster.data_dir, None)))
         else:
             folder = tmp_path_factory.mktemp("originals")
-            options = [f"--upstream={stack.enter_context(original(name, folder / name, 1))}" for name in SERVICES]
-            supervisor = stack.enter_context(closing(SupervisorProcess(SERVICES, options, None)))
+            values = [stack.enter_context(original(name, folder / name, 1)) for name in SERVICES]
+            supervisor = stack.enter_context(closing(start_proxies(*values)))
             yield stack.enter_context(closing(supervisor.connect()))
 
 
@@ -106,7 +105,7 @@ def test_a_forged_ancestor_is_refused(parts: ServiceSet) -> None:
     fields = {"service": "kafka", "action": "kill_client", "operation": "Produce"}
     message = f"expected {os.getpid()}, which started the cluster"
     with pytest.raises(QuorateError, match=message):
-        parts.control.request("add_rule", **fields, ancestor=os.getppid() or 1 << 30)
+        parts.control.add_rule(**fields, ancestor=os.getppid() or 1 << 30)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

@@ -18,8 +18,7 @@ from tests.support import macos
 from tests.support.processes import restore_signals, wait_until
 
 from quorate.cluster.data_dir import CONTROL, KEY
-from quorate.testing import Cluster, Kv
-from quorate.testing.pool import ClusterPool
+from quorate.testing import Cluster
 
 TIMEOUT_S = 120.0
 LOGS_WORK = """
@@ -149,27 +148,6 @@ def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypa
             counts.append([name in log.read_text() for name in ("quorate.kafka.", "<RegisterBrokerRecord")])
     # The server compiles the first broker's codecs when the second one is requested.
     assert (counts[0], counts[2]) == ([True, True], [False, False])
-
-
-@pytest.mark.slow
-def test_the_pool_starts_one_spare_after_a_fault(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def data_dirs() -> set[str]:
-        return {str(path.parent) for path in Path(folder).glob(f"*/{CONTROL}")}
-
-    def spoil() -> str:
-        pooled = pool.acquire(Kv())
-        pooled.cluster.kv[1].kill()
-        pool.release(pooled)
-        return pooled.cluster.data_dir
-
-    monkeypatch.setattr(tempfile, "tempdir", folder)
-    with closing(ClusterPool()) as pool:
-        assert {spoil()} == data_dirs()
-        second = spoil()
-        wait_until(lambda: bool(data_dirs() - {second}), TIMEOUT_S, "the spare's start")
-        (spare,) = data_dirs() - {second}
-        assert spoil() == spare
-    assert os.listdir(folder) == []
 
 
 @contextmanager

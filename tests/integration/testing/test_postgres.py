@@ -1,24 +1,32 @@
 """PostgreSQL as a member of a cluster, and the fixtures ``postgres`` and ``redis``."""
 
+import gzip
 import json
 import os
 import subprocess
 import sys
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
+import httpx
 import psutil
 import psycopg
 import pytest
 from redis import Redis
 from tests.support import databases
-from tests.support.processes import wait_until
+from tests.support.console import Ui
+from tests.support.processes import ROOT, wait_until
 
 from quorate.cluster.data_dir import MARKER, DataFolder
-from quorate.cluster.services.postgres import find
+from quorate.cluster.description import Site
+from quorate.cluster.member import Member
+from quorate.cluster.services.postgres import Database, find
+from quorate.cluster.services.postgres import member as postgres_member
 from quorate.errors import UsageError
 from quorate.testing import Cluster, ClusterError, Postgres, PostgresService, RedisService
-from quorate.testing.pool import ClusterPool
+from quorate.testing.fixture_clusters import FixtureClusters
 
 pytestmark = pytest.mark.slow
 QUORATE = [sys.executable, "-m", "quorate"]
@@ -73,20 +81,24 @@ def test_a_prepared_transaction_survives_faults(postgres: PostgresService) -> No
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(postgres.url, password="postgres")
     with pytest.raises(ClusterError, match="postgres has no faults per request"):
-        postgres._control.request("add_rule", service="postgres")
+        postgres._control.add_rule(service="postgres")
 
 
 def test_a_later_test_gets_an_empty_database() -> None:
-    with closing(ClusterPool()) as pool:
-        pool.release(pooled := pool.acquire(Postgres()))
-        server = pooled.cluster.postgres
+    with closing(FixtureClusters()) as clusters:
+        first = clusters.acquire(Postgres())
+        server = first.cluster.postgres
         query(server, "create table orders (id int)")
         query(server, "create database other")
         query(server, "begin; insert into orders values (1); prepare transaction 'it''s'")
-        wait_until(pooled.recycle, 60, "the reuse of the server")
+        clusters.release(first)
+        wait_until(lambda: not server._has_clients(), 60, "the end of the sessions")
+        assert clusters.acquire(Postgres()) is first
         assert query(server, "select to_regclass('orders')") == [None]
         query(server, "create role shop")
-        assert not pooled.recycle()
+        clusters.release(first)
+        clusters.release(second := clusters.acquire(Postgres()))
+        assert second is not first
 
 
 def test_a_kept_folder_keeps_its_data_and_names_no_program(tmp_path: Path) -> None:
@@ -119,6 +131,48 @@ def test_a_kept_folder_keeps_its_data_and_names_no_program(tmp_path: Path) -> No
     (member / "data/PG_VERSION").write_text("7\n")
     with pytest.raises(UsageError, match=r"PostgreSQL 7, which wrote .* apt-get install postgresql"):
         find(str(member))
+
+
+class Databases(NamedTuple):
+    """Produces one server for each database."""
+
+    databases: list[Database]
+    services: tuple[str, ...] = ("postgres",)
+
+    def members(self, site: Site) -> list[Member]:
+        return [
+            postgres_member(number, site.folder("postgres", number), site.free_port(), database, temporary=True)
+            for number, database in enumerate(self.databases, 7)
+        ]
+
+
+def test_servers_have_their_own_logins_and_init_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)  # The supervisor imports the producer.
+    schema, rows = tmp_path / "schema.sql", tmp_path / "rows.sql.gz"
+    schema.write_text("create table orders (id int);")
+    rows.write_bytes(gzip.compress(b"copy orders from stdin;\n7\n\\.\n"))
+    shop = Database("Shop", "it's @\\/", "my-shop", {"listen_addresses": "*"}, [str(schema), str(rows)])
+    with Cluster._of(Databases([shop, Database()])) as cluster:
+        statements = ("table orders", "show listen_addresses")
+        assert [query(cluster.postgres, each) for each in statements] == [[7], ["127.0.0.1"]]
+        for _ in range(2):
+            with psycopg.connect(f"postgresql://postgres@{cluster.postgres[8].address}") as trusted:
+                trusted.execute("create table once ()")
+            cluster.reset()
+    with pytest.raises(ClusterError, match=r'rows.sql.gz:1: ERROR: relation "orders" does not exist'):
+        Cluster._of(Databases([Database(init_files=[str(rows)])])).start()
+
+
+def test_the_console_shows_it(postgres: PostgresService) -> None:
+    def shows(browser: httpx.Client, url: str) -> bool:
+        return "postgres/1" in browser.get(url, headers={"Accept": "text/html"}).raise_for_status().text
+
+    with (
+        Ui("--data-dir", postgres._control.describe().data_dir, "--faults") as ui,
+        httpx.Client(trust_env=False, follow_redirects=True, timeout=60) as browser,
+    ):
+        for url in (ui.printed, f"{ui.url}/ui/faults"):
+            wait_until(partial(shows, browser, url), 60, f"the member in {url}")
 
 
 def test_a_command_gets_the_variables() -> None:

@@ -21,6 +21,7 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
 from quorate.cli.main import main
+from quorate.cluster import messages
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
 from quorate.faults.rule_text import render
@@ -155,7 +156,7 @@ def test_the_log_has_only_the_application_and_ends_with_a_reset() -> None:
         cluster.reset()
         with cluster.kafka.faults.error("Produce", "NOT_ENOUGH_REPLICAS"):
             cluster.kafka.produce("orders", "from a helper")
-        control.request("add_rule", service="kv", action="error", operation="write", error="BUSY", application=True)
+        control.add_rule(service="kv", action="error", operation="write", error="BUSY", application=True)
         cluster.kv.reset()
         assert control.requests() == []
         with store_client(cluster.kv) as client:
@@ -252,7 +253,7 @@ def waiting_read(cluster: Cluster, protocol: str, name: str) -> tuple[socket.soc
 
 
 def newest_rule_is_active(cluster: Cluster) -> bool:
-    return bool(cluster._running().control.request("rules")[-1]["active"])
+    return bool(cluster._running().control.rules()[-1]["active"])
 
 
 @pytest.mark.parametrize("protocol", ["kafka", "consul"])
@@ -301,7 +302,7 @@ def test_a_member_restarts_with_its_faults_after_the_temporary_folder_was_cleane
         cluster.registry[1].delay(100)
         cluster.registry[1].kill()
         shutil.rmtree(Path(control.path).parent)
-        control.request("start", member="consul/1")
+        control.send(messages.Start("consul/1"))
         wait_until(responds, TIMEOUT_S, "the restart")
         assert httpx.get(url, timeout=TIMEOUT_S).elapsed.total_seconds() >= 0.1
 
@@ -328,7 +329,7 @@ def test_a_paused_member_learns_that_a_fault_has_ended(cluster: Cluster) -> None
     control, member = cluster._running().control, cluster.registry[1]
     member.pause()
     member.cut(clients=True)
-    control.request("heal")
+    control.send(messages.Heal())
     member.resume()
     for _ in range(2):  # The first request may be handled before the member reads its fault state.
         assert httpx.get(f"http://{cluster.registry.consul}/v1/status/leader", timeout=TIMEOUT_S).status_code == 200
@@ -421,10 +422,10 @@ def test_a_rule_that_never_fired_shows_the_nearest_requests(
 )
 def test_the_printed_forms_add_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
     control, rule = cluster._running().control, {"service": "kafka", **fields}
-    control.request("add_rule", service="kafka", **fields)
+    control.add_rule(service="kafka", **fields)
     eval(render(rule, "kafka"), {"kafka": cluster.kafka})
     assert main(["fault", "--data-dir", cluster.data_dir, *shlex.split(render(rule))[2:]]) == 0
-    first, *others = (row["rule"] for row in control.request("remove_rules"))
+    first, *others = (row["rule"] for row in control.remove_rules())
     assert others == [first] * 2
 
 
@@ -462,7 +463,7 @@ def test_members_share_the_count() -> None:
         with cluster.registry.faults.error("PUT", 429, skip=1):
             assert [httpx.put(url, timeout=TIMEOUT_S).status_code == 429 for url in urls] == [False, True, False]
         with pytest.raises(ClusterError, match="expected one of zookeeper, consul"):
-            cluster._running().control.request("add_rule", service="kafka")
+            cluster._running().control.add_rule(service="kafka")
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,8 @@ def start(folder: str) -> None:
         words = words[1:]
     if len(words) > 1 and os.path.basename(words[0]) == "quorate":
         Recorder(folder, words[1])
+    elif words[:1] == ["quorate.cluster.owned_supervisor"]:
+        Recorder(folder, "up")
     elif words[:1] == ["quorate.cluster.fork_server"]:
         # A recorder's thread also makes it execute its children, which then have their own command's name.
         Recorder(folder, "fork_server")

@@ -17,6 +17,7 @@ from tests.support.random_operator.deployment import Deployment
 from tests.support.random_operator.model import Step
 from tests.support.random_operator.system import Process, System
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.data_dir import PORTS_SPANNED
 
@@ -67,12 +68,13 @@ class UpFolder(Deployment):
         steps = [Step(kind, node) for kind in ("wipe", "wipe_with_sentinels", "lose") for node in _NODES]
         return [*steps, *map(Step, ("restart", "failover", "free" if self._full else "fill"))]
 
-    def _control(self, what: str, **arguments: Any) -> Any:
+    def _control(self, command: messages.Command) -> None:
         with closing(ControlClient(str(self._folder))) as control:
-            return control.request(what, **arguments)
+            control.send(command)
 
-    def _members(self, service: str) -> list[dict[str, Any]]:
-        return [row for row in self._control("members") if row["name"].startswith(service)]
+    def _members(self, service: str) -> list[messages.MemberStatus]:
+        with closing(ControlClient(str(self._folder))) as control:
+            return control.members(service)
 
     def settled(self) -> bool:
         done = self.system.run(["quorate", "status", f"--data-dir={self._folder}"])
@@ -84,13 +86,13 @@ class UpFolder(Deployment):
         """Return the port that all sentinels name, or 0. Before they know each other, they cannot fail over."""
         ports = set()
         for row in self._members("sentinel"):
-            with redis.Redis("127.0.0.1", row["ports"]["client"], protocol=2) as sentinel:
+            with redis.Redis("127.0.0.1", row.ports["client"], protocol=2) as sentinel:
                 view: Any = sentinel.sentinel_masters()
             ports.add(view["mymaster"]["port"] if view["mymaster"]["num-other-sentinels"] == len(_NODES) - 1 else 0)
         return int(ports.pop()) if len(ports) == 1 else 0
 
     def _kafka(self) -> dict[str, Any]:
-        return {"bootstrap.servers": self._members("kafka")[0]["address"], "log_level": 0}
+        return {"bootstrap.servers": self._members("kafka")[0].address, "log_level": 0}
 
     def put(self, item: str) -> bool:
         if not (port := self._master()):
@@ -116,7 +118,7 @@ class UpFolder(Deployment):
 
     def _limit_files(self, size: int) -> None:
         for row in self._members("sentinel"):
-            psutil.Process(row["pid"]).rlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+            psutil.Process(row.pid).rlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
         self._full = not size
 
     # ---- Steps
@@ -135,17 +137,17 @@ class UpFolder(Deployment):
 
     def lose(self, node: int) -> None:
         """Delete a Redis server's folder while the others run, and let the supervisor start it again at once."""
-        self._control("kill", member=f"redis/{node}")
+        self._control(messages.Kill(f"redis/{node}"))
         shutil.rmtree(self._folder / f"redis/{node}")
-        self._control("start", member=f"redis/{node}")
+        self._control(messages.Start(f"redis/{node}"))
 
     def failover(self) -> None:
         """Kill the master, and start it again once it has been replaced."""
         old = self._master()
-        (name,) = [row["name"] for row in self._members("redis") if row["ports"]["server"] == old]
-        self._control("kill", member=name)
+        (name,) = [row.name for row in self._members("redis") if row.ports["server"] == old]
+        self._control(messages.Kill(name))
         wait_until(lambda: self._master() not in (0, old), self.system.timeout_s, "the sentinels fail over")
-        self._control("start", member=name)
+        self._control(messages.Start(name))
 
     def fill(self) -> None:
         """Let no sentinel write another byte to a file."""

@@ -53,7 +53,7 @@ def _discovered(service: str, data_dir: str | None) -> str:
     cluster = discovery.find(data_dir)
     addresses = cluster.addresses(service)
     with closing(ControlClient(cluster.data_dir)) as control:
-        for member in control.request("members"):
-            if member["address"] in addresses and member["serves"]:
-                return os.path.join(cluster.data_dir, member["name"], SERVICES[service].file)
+        for member in control.members():
+            if member.address in addresses and member.serves:
+                return os.path.join(cluster.data_dir, member.name, SERVICES[service].file)
     raise QuorateError(f"no member of {service} in {cluster.data_dir} is serving; see `quorate status`")

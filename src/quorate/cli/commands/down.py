@@ -10,7 +10,7 @@ import sys
 from contextlib import closing
 
 from quorate.cli import running_cluster
-from quorate.cluster import discovery
+from quorate.cluster import discovery, messages
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.data_dir import wait_until_unlocked
 from quorate.common.time_units import MINUTE, SECOND
@@ -31,6 +31,6 @@ def run(arguments: argparse.Namespace) -> int:
         sys.stderr.write(f"nothing to stop: {error}\n")
         return 0
     with closing(ControlClient(folder)) as control:
-        wait_until_unlocked(folder, _STOP_TIMEOUT / SECOND, lambda: control.request("shutdown"))
+        wait_until_unlocked(folder, _STOP_TIMEOUT / SECOND, lambda: control.send(messages.Shutdown()))
     sys.stderr.write(f"stopped the cluster in {folder}; its data is {'kept' if os.path.isdir(folder) else 'deleted'}\n")
     return 0

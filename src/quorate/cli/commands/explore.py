@@ -8,19 +8,21 @@ import functools
 import os
 import re
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 from quorate.cli import duration, interrupts, output
 from quorate.cli.commands import run as run_command
 from quorate.cluster import unsupported_requests
+from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import failures, report
 from quorate.explore.command import Command
 from quorate.explore.process import KeptProcess
 from quorate.explore.search import Options, Result, search
 from quorate.runtime.process import syscalls
+from quorate.testing.supervisor_process import SupervisorProcess
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -45,7 +47,7 @@ def _pattern(text: str) -> re.Pattern[str]:
 
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once all processes have ended. Raises UsageError."""
-    names = run_command.services(arguments)
+    description = run_command.describe(arguments)
     if not (words := run_command.command(arguments, "explore")):
         return run_command.NOT_FOUND
     times = {name: duration.seconds(f"--{name}", getattr(arguments, name)) for name in ("budget", "limit", "late")}
@@ -57,7 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
         except OSError as error:
             raise UsageError(f"--junit-xml {arguments.junit_xml}: {error.strerror}") from None
     with interrupts.noted() as stopped:
-        cluster = functools.partial(_cluster, arguments, names, stopped, functools.cache(run_command.report))
+        cluster = functools.partial(_cluster, arguments, description, stopped, functools.cache(run_command.report))
         subject = Command(words, cluster, stopped, arguments.assertion_pattern)
         options = Options(jobs, times["budget"], arguments.all_requests, times["limit"], times["late"], stopped)
         result = Result(subject.name)
@@ -89,7 +91,10 @@ def _jobs(arguments: argparse.Namespace) -> int:
 
 @contextmanager
 def _cluster(
-    arguments: argparse.Namespace, names: Collection[str], stopped: Callable[[], bool], warn: Callable[[str], None]
+    arguments: argparse.Namespace,
+    description: ClusterDescription,
+    stopped: Callable[[], bool],
+    warn: Callable[[str], None],
 ) -> Iterator[tuple[str, Mapping[str, str]]]:
     if arguments.reset:
         with closing(KeptProcess(["sh", "-c", arguments.reset], os.environ)) as reset:
@@ -98,11 +103,10 @@ def _cluster(
                 raise QuorateError(
                     f"the command of --reset {ending}: {' '.join(failures.tail(reset.output()).split())}"
                 )
-    data_dir = None
     if arguments.data_dir:
         os.makedirs(arguments.data_dir, exist_ok=True)
-        data_dir = tempfile.mkdtemp(prefix="run-", dir=arguments.data_dir)
-    with closing(run_command.start(arguments, names, data_dir)) as supervisor:
+        description = description._replace(data_dir=tempfile.mkdtemp(prefix="run-", dir=arguments.data_dir))
+    with closing(SupervisorProcess(description)) as supervisor:
         environment = run_command.prepare(supervisor, arguments, warn)
         with unsupported_requests.reported(supervisor.data_dir, warn):
             yield supervisor.data_dir, environment

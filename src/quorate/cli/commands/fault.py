@@ -10,7 +10,7 @@ import sys
 from contextlib import closing
 
 from quorate.cli import output, running_cluster
-from quorate.cluster import discovery
+from quorate.cluster import discovery, messages
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.testing.kafka import KafkaService
@@ -118,7 +118,7 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.fault == "wait":
             return output.print_failure(control.wait_for_rule(arguments.id, arguments.timeout))
         if arguments.fault == "remove":
-            return output.print_failure(control.never_fired(control.request("remove_rules", id=arguments.id)))
+            return output.print_failure(control.never_fired(control.remove_rules(id=arguments.id)))
         _inject(parts, arguments)
     return 0
 
@@ -126,16 +126,14 @@ def run(arguments: argparse.Namespace) -> int:
 def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     platform, fault = parts.control, arguments.fault
     if fault == "members":
-        rows = [(row["name"], row["pid"] or None, row["role"], row["address"]) for row in platform.request("members")]
+        rows = [(row.name, row.pid or None, row.role, row.address) for row in platform.members()]
         output.print_rows(arguments.json, ("member", "pid", "role", "client"), rows)
     elif fault == "add":
-        added = platform.request("add_rule", **{name: getattr(arguments, name) for name in FIELDS})
+        added = platform.add_rule(**{name: getattr(arguments, name) for name in FIELDS})
         sys.stdout.write(f"{added['id']}\n")
     elif fault == "rules":
         columns = ("id", "service", "rule", "fired", "active")
-        output.print_rows(
-            arguments.json, columns, [[row[name] for name in columns] for row in platform.request("rules")]
-        )
+        output.print_rows(arguments.json, columns, [[row[name] for name in columns] for row in platform.rules()])
     elif fault == "requests":
         for request in platform.requests(arguments.service):
             output.print_result(arguments, request, {**request._asdict(), "time": output.milliseconds(request.time)})
@@ -148,16 +146,16 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     elif fault == "move-coordinator":
         parts.get(KafkaService).move_coordinator(arguments.id, transactional=arguments.transactional)
     elif fault == "heal":
-        platform.request("heal")
+        platform.send(messages.Heal())
     elif fault == "advance":
-        platform.request("advance", service=arguments.service, seconds=arguments.seconds)
+        platform.send(messages.Advance(arguments.service, seconds=arguments.seconds))
     elif fault == "cut":
-        platform.request("cut", member=arguments.member, others=arguments.others, clients=arguments.clients)
+        platform.send(messages.Cut(arguments.member, others=arguments.others, clients=arguments.clients))
     elif fault == "delay":
         if not 0 <= arguments.ms <= 60_000:
             raise UsageError(f"a delay is 0 to 60000 milliseconds, found {arguments.ms}")
-        platform.request("delay", member=arguments.member, ms=arguments.ms)
+        platform.send(messages.Delay(arguments.member, ms=arguments.ms))
     else:
-        platform.request(fault, member=arguments.member)
+        platform.send(messages.MEMBER_FAULTS[fault](arguments.member))
         if fault in ("start", "resume"):
-            platform.request("serve", members=[arguments.member])
+            platform.send(messages.Serve([arguments.member]))

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
-from quorate.cluster.data_dir import log_files
+from quorate.cluster.data_dir import log_files, recorded_members
 from quorate.cluster.services import ALIASES
 from quorate.errors import UsageError
 
@@ -32,7 +32,9 @@ def run(arguments: argparse.Namespace) -> int:
     """Print the logs one after another, and return 0. If there are several, each line starts with its member's name."""
     if arguments.tail is not None and arguments.tail < 0:
         raise UsageError(f"--tail: expected 0 or more lines, found {arguments.tail}")
-    paths = _select(log_files(discovery.find_folder(arguments.data_dir)), arguments.names)
+    folder = discovery.find_folder(arguments.data_dir)
+    by_container = {container: member for member, container in recorded_members(folder).items() if container}
+    paths = _select(log_files(folder), [by_container.get(name, name) for name in arguments.names])
     width = max(map(len, paths), default=0)
     logs = {name: _Log(path, arguments.tail) for name, path in paths.items()}
     try:

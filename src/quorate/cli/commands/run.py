@@ -21,8 +21,9 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from quorate.cli import interrupts, logs, output, run_variables, up_options
-from quorate.cluster import discovery, unsupported_requests
+from quorate.cluster import discovery, messages, unsupported_requests
 from quorate.cluster.control_client import ControlClient
+from quorate.cluster.description import ClusterDescription
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
 from quorate.inspection.errors import AlreadyExistsError
@@ -98,7 +99,7 @@ def _topics(text: str) -> list[_Topic]:
 
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once the cluster has stopped. Raises UsageError or ClusterError."""
-    names = services(arguments)
+    description = describe(arguments)
     if not (words := command(arguments, "run")):
         return NOT_FOUND
 
@@ -106,7 +107,7 @@ def run(arguments: argparse.Namespace) -> int:
     signals = [signal.SIGCHLD, *(number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN)]
     signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
-    with closing(start(arguments, names, arguments.data_dir)) as supervisor:
+    with closing(SupervisorProcess(description)) as supervisor:
         started = _in_background(lambda: prepare(supervisor, arguments, report))
         while (number := signal.sigwait(signals)) == signal.SIGCHLD and not started.done():
             pass
@@ -148,23 +149,16 @@ def _command_hint(program: str) -> str:
     return ""
 
 
-def start(arguments: argparse.Namespace, names: Collection[str], data_dir: str | None) -> SupervisorProcess:
-    """Start the cluster that the options describe."""
-    options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
-    options.append("--console-port=0")
-    return SupervisorProcess(names, options, data_dir)
-
-
 def _check_rules(data_dir: str) -> int:
     """Return 1 if a fault rule never fired, because a test has then passed without its fault, and otherwise 0."""
     # The command may have stopped the cluster with `quorate down`.
     with suppress(UsageError), closing(ControlClient(data_dir)) as control:
-        return output.print_failure(control.never_fired(control.request("rules")))
+        return output.print_failure(control.never_fired(control.rules()))
     return 0
 
 
-def services(arguments: argparse.Namespace) -> Collection[str]:
-    """Check the options, hide the secrets among them, and return the services to start. Raises UsageError."""
+def describe(arguments: argparse.Namespace) -> ClusterDescription:
+    """Check the options, hide the secrets among them, and return the cluster to start. Raises UsageError."""
     if arguments.compose:
         from quorate.cli import compose
 
@@ -172,16 +166,22 @@ def services(arguments: argparse.Namespace) -> Collection[str]:
             config = {"cleanup.policy": each.cleanup_policy} if each.cleanup_policy else None
             if all(topic.name != each.name for topic in arguments.topic):
                 arguments.topic = [*arguments.topic, _Topic(each.name, each.partitions, each.replicas, config)]
-    names = up_options.services(arguments)
-    up_options.settings(arguments, names)
-    up_options.ports(arguments, names)
+    description = ClusterDescription(
+        up_options.producers(arguments),
+        arguments.data_dir or "",
+        fsync=arguments.fsync,
+        log_level=arguments.log_level,
+        timeout=up_options.timeout(arguments.timeout),
+        console=True,
+        console_port=0,
+    )
     topics = [topic.name for topic in arguments.topic]
-    if topics and "kafka" not in names:
+    if topics and "kafka" not in description.services:
         raise UsageError("--topic: kafka is not started; add it to --services")
     for name in topics:
         if topics.count(name) > 1:
             raise UsageError(f"--topic: {name} is given more than once")
-    return names
+    return description
 
 
 def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]:
@@ -216,7 +216,7 @@ def prepare(
                 warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
         for service in parts.all():
             variables |= service.env()
-        variables |= parts.control.request("describe")["faults_api"]
+        variables |= parts.control.describe().faults_api
     if "PGHOST" in variables:
         # libpq prefers these to PGHOST, so the command would reach another database.
         environment = {name: value for name, value in environment.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
@@ -231,7 +231,7 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
         die_with_parent()
         # Only here is the pid known before the command can add a rule.
         with suppress(QuorateError), closing(ControlClient(environment[discovery.VARIABLE])) as control:
-            control.request("command", pid=os.getpid())
+            control.send(messages.TestProcess(os.getpid()))
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     try:

@@ -159,8 +159,8 @@ def _discovered(data_dir: str | None) -> "list[_Member]":
     cluster = discovery.find(data_dir)
     members = []
     for service in SERVICES.values():
-        credentials = cluster.credentials.get(service.name, {})
         for address in cluster.endpoints.get(next(iter(service.endpoints)), ()):
+            credentials = cluster.credentials.get(address, {})
             members.append(_Member(*_address(address), (secured_probes(service, credentials),), credentials))
     return members
 

@@ -114,8 +114,9 @@ def _credentials(layout: MemberLayout) -> dict[str, str]:
     return layout.credentials("kafka", mechanism="PLAIN", user=ADMIN, password=layout.security("kafka").password)
 
 
-def _login(password: str) -> bytes:
-    token = f"\0{ADMIN}\0{password}".encode()
+def _login(credentials: Mapping[str, str]) -> bytes:
+    user, password = credentials.get("user", ADMIN), credentials["password"]
+    token = f"\0{user}\0{password}".encode()
     request = _AUTHENTICATE + _I32.pack(len(token)) + token
     return _HANDSHAKE + _I32.pack(len(request)) + request
 
@@ -229,6 +230,14 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     return "broker" if found.brokers else "", *map(str, numbers), build
 
 
+def _anonymous_status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    """Return the status from ApiVersions alone, which a broker serves before the login."""
+    frames = _frames(responses[0])
+    if not frames:
+        return None
+    return "" if _health(responses).problem else "broker", *["-"] * 5, build_after(b"quorate_build_", frames[0])
+
+
 def _reaches_controller(frames: Sequence[bytes]) -> bool:
     """Return whether a controller has responded to DescribeQuorum, or the broker lacks it, as in ZooKeeper mode."""
     if len(frames) > 2:
@@ -276,7 +285,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="kafka",
-    command=("-m", "quorate", "kafka"),
+    command=("kafka",),
     file=_FILE,
     files=_files,
     ports={"client": 100, "controller": 110, "metrics": 70},
@@ -287,7 +296,7 @@ SERVICE = Service(
     status=_status,
     health=_health,
     credentials=_credentials,
-    login=ProbeLogin(_login, _skip_login),
+    login=ProbeLogin(_login, _skip_login, _anonymous_status),
     managed=r"process\.roles|(node|broker)\.id|(advertised\.)?listeners|log\.dirs?|metadata\.log\.dir"
     r"|controller\.(listener\.names|quorum\.(voters|bootstrap\.servers))|quorate\.metrics\.address",
     measure=LagMeasure("metadata records", _progress),

@@ -1,7 +1,8 @@
 """The service table entry for one real PostgreSQL server. ``cluster.postgres_process`` runs it.
 
-A superuser can run programs, so the server always requires a password. A database can run programs too, for example
-through an index that autovacuum analyzes. So the server starts only on data that this user has created.
+A superuser can run programs, so the server requires a password, unless a compose file says otherwise. A database can
+run programs too, for example through an index that autovacuum analyzes. So the server starts only on data that this
+user has created.
 """
 
 import functools
@@ -10,15 +11,22 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
+from quorate.cluster.member import Member
 from quorate.cluster.services.table import HEADER, HOST, MemberLayout, Service, StatusProbe
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 USER = DATABASE = "postgres"
 DATA, PASSWORD, HBA = "data", "password", "pg_hba.conf"
-"""Entries of the member's directory. ``DATA`` exists only once it is complete."""
+"""Entries of the member's directory. ``DATA`` exists only once it is complete.
+
+``PASSWORD`` is generated, and identifies the data even if the superuser has another password.
+"""
+CREATION = "creation.json"
+"""The file with the member's ``Database``."""
 PROGRAM_SETTINGS = {
     "archive_mode": "off",
     "jit_provider": "llvmjit",
@@ -42,26 +50,56 @@ _STARTUP = b"\0\3\0\0user\0%b\0\0" % USER.encode()
 """A StartupMessage of protocol 3.0, without its length."""
 
 
+class Database(NamedTuple):
+    """What a new server contains. Only ``settings`` also apply to existing data."""
+
+    user: str = USER
+    password: str = ""
+    """The superuser's password. If it is empty, the server trusts all clients."""
+    name: str = DATABASE
+    settings: Mapping[str, str] = {}
+    init_files: Sequence[str] = ()
+    """The paths of the ``.sql`` and ``.sql.gz`` files that psql runs in the new database."""
+
+
+def member(number: int, folder: str, port: int, database: Database, temporary: bool) -> Member:
+    """Return a server that listens on a port of 127.0.0.1. Raises UsageError."""
+    address = f"{HOST}:{port}"
+    return Member(
+        "postgres",
+        number,
+        folder,
+        [find(folder), os.path.join(folder, _FILE)],
+        files=_configuration(port, database, _password(folder, temporary)),
+        ports={"server": port},
+        endpoints={"postgres": address},
+        credentials={"user": database.user, "password": database.password, "database": database.name},
+        polled_at=address,
+    )
+
+
 def _files(layout: MemberLayout) -> dict[str, str]:
-    settings = {
-        **PROGRAM_SETTINGS,
-        "listen_addresses": HOST,
-        "port": layout.ports["server"],
-        "unix_socket_directories": "",
-        "logging_collector": "off",
-        "max_prepared_transactions": 100,
-        "fsync": "on" if syscalls.syncs() else "off",
-        **layout.options.settings.get("postgres", {}),
-    }
+    password = _credentials(layout)["password"]
+    database = Database(password=password, settings=layout.options.settings.get("postgres", {}))
+    return _configuration(layout.ports["server"], database, password)
+
+
+def _configuration(port: int, database: Database, generated_password: str) -> dict[str, str]:
+    defaults = {**PROGRAM_SETTINGS, "max_prepared_transactions": 100, "fsync": "on" if syscalls.syncs() else "off"}
+    managed = {"listen_addresses": HOST, "port": port, "unix_socket_directories": "", "logging_collector": "off"}
+    own = {name.lower().replace("-", "_"): value for name, value in database.settings.items()}
+    method = "scram-sha-256" if database.password else "trust"
     return {
-        _FILE: json.dumps(settings, indent=2) + "\n",
-        HBA: f"{HEADER}\nhost all,replication all {HOST}/32 scram-sha-256\n",
-        PASSWORD: _credentials(layout)["password"],
+        _FILE: json.dumps({**defaults, **own, **managed}, indent=2) + "\n",
+        CREATION: json.dumps(database._asdict(), indent=2) + "\n",
+        # Only the server that creates the data has a unix socket, in a directory that no other user can enter.
+        HBA: f"{HEADER}\nlocal all all trust\nhost all,replication all {HOST}/32 {method}\n",
+        PASSWORD: generated_password,
     }
 
 
 def _credentials(layout: MemberLayout) -> dict[str, str]:
-    return {"user": USER, "password": _password(layout.folder, layout.options.temporary)}
+    return {"user": USER, "password": _password(layout.folder, layout.options.temporary), "database": DATABASE}
 
 
 @functools.cache
@@ -155,8 +193,8 @@ def _is_complete(response: bytes) -> bool:
 
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    """A server that accepts connections asks for the password. One that starts or stops sends an ErrorResponse."""
-    if responses[0].startswith(b"R") and responses[0][9:].startswith(b"SCRAM-SHA-256"):
+    """A server that accepts connections begins to authenticate. One that starts or stops sends an ErrorResponse."""
+    if responses[0].startswith(b"R\0\0\0"):
         return ("primary",)
     return ("",) if responses[0].startswith(b"E\0\0") else None
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 
+from quorate.cluster import launcher
 from quorate.cluster.services.redis_folders import FILE, followed, with_data
 from quorate.cluster.services.sentinel import LOGIN, credentials, elected, is_complete, port_directives
 from quorate.cluster.services.table import (
@@ -85,7 +86,12 @@ def _proxy(layout: MemberLayout) -> list[str]:
     directives = _directives(layout)
     names = ("bind", "dir", "unixsocket", *(_TLS if layout.security("sentinel").tls else ()))
     values = [str(directives[name]).strip('"') for name in names]
-    return [sys.executable, "-m", "quorate.faults.redis_proxy", str(layout.ports["server"]), *values]
+    return proxy_command(layout.ports["server"], *values)
+
+
+def proxy_command(port: int, bind: str, folder: str, unix_socket: str, *tls: str) -> list[str]:
+    """Return ``Member.proxy`` for a server whose socket is in ``folder``. ``tls`` has the values of ``_TLS``."""
+    return launcher.python(launcher.REDIS_PROXY, str(port), bind, folder, unix_socket, *tls)
 
 
 def find(folder: str) -> str:

@@ -108,10 +108,12 @@ def credentials(layout: MemberLayout, service: str = "sentinel") -> dict[str, st
     return {**found, "password": password} if password else found
 
 
-LOGIN = ProbeLogin(
-    lambda password: b"*2\r\n$4\r\nAUTH\r\n$%d\r\n%b\r\n" % (len(password.encode()), password.encode()),
-    lambda response: response.partition(b"\r\n")[2],
-)
+def _auth(login: Mapping[str, str]) -> bytes:
+    password = login["password"].encode()
+    return b"*2\r\n$4\r\nAUTH\r\n$%d\r\n%b\r\n" % (len(password), password)
+
+
+LOGIN = ProbeLogin(_auth, lambda response: response.partition(b"\r\n")[2])
 
 
 def _directive(key: str, master: str) -> str:
@@ -301,7 +303,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="sentinel",
-    command=("-m", "quorate", "sentinel"),
+    command=("sentinel",),
     file=_FILE,
     files=_files,
     ports={"client": 80},

@@ -126,12 +126,14 @@ class StatusProbe(NamedTuple):
 
 
 class ProbeLogin(NamedTuple):
-    """The way in which a status probe logs in as ``ADMIN``, without waiting for the response."""
+    """The way in which a status probe logs in, without waiting for the response."""
 
-    request: Callable[[str], bytes]
-    """Takes the password, and returns the bytes to send before the probe's request."""
+    request: Callable[[Mapping[str, str]], bytes]
+    """Takes the credentials, and returns the bytes to send before the probe's request."""
     skip: Callable[[bytes], bytes]
     """Removes the responses to ``request`` from the received bytes."""
+    anonymous_status: Callable[[Sequence[bytes]], tuple[str, ...] | None] | None = None
+    """Replaces ``Service.status`` if the mechanism is not PLAIN. The others need responses, so no probe can log in."""
 
 
 class Progress(NamedTuple):
@@ -166,7 +168,7 @@ class Service(NamedTuple):
     name: str
     """The name that is used for its directory, its members and ``--services``."""
     command: tuple[str, ...]
-    """The Python arguments that run a member in the foreground, unless ``program`` is set.
+    """The arguments of ``quorate`` that run a member in the foreground, unless ``program`` is set.
 
     The path of ``file`` and ``--log-level`` are appended.
     """
@@ -213,6 +215,7 @@ class Service(NamedTuple):
     """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
 
     The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
+    PostgreSQL also has ``database``.
     """
     login: ProbeLogin | None = None
     """None if the probes need no authentication."""

@@ -3,13 +3,14 @@
 import asyncio
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from importlib import import_module
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.console.query import Query
@@ -42,12 +43,9 @@ class RoleSpan(NamedTuple):
     width: float
 
 
-async def supervised(sources: Sources, command: str, /, **details: object) -> Any:
-    """Send a command to the supervisor. Raises ClusterError, or NotFoundError if there is no supervisor."""
-    return await _with_control(sources, lambda control: control.request(command, **details))
+async def supervised(sources: Sources, use: Callable[[ControlClient], Result]) -> Result:
+    """Call ``use`` with the supervisor's client. Raises ClusterError, or NotFoundError if there is no supervisor."""
 
-
-async def _with_control(sources: Sources, use: Callable[[ControlClient], Result]) -> Result:
     def request() -> Result:
         try:
             with closing(ControlClient(sources.data_dir)) as control:
@@ -69,11 +67,13 @@ async def submit(sources: Sources, form: Query) -> None:
     if fault not in _FAULTS:
         raise UsageError(f"there is no fault {fault[:40]!r}, expected one of {', '.join(_FAULTS)}")
     if fault == "add_rule":
-        await supervised(sources, fault, **{name: form.text(name) for name in FIELDS})
+        await supervised(sources, lambda control: control.add_rule(**{name: form.text(name) for name in FIELDS}))
     elif fault == "remove_rules":
-        await supervised(sources, fault, id=form.required("id"))
+        id_ = form.required("id")
+        await supervised(sources, lambda control: control.remove_rules(id_))
     else:
-        await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
+        command = messages.Heal() if fault == "heal" else messages.MEMBER_FAULTS[fault](form.required("member"))
+        await supervised(sources, lambda control: control.send(command))
 
 
 def _writer_of(sources: Sources, kind: type[Target]) -> Writer | None:
@@ -102,7 +102,7 @@ async def api(sources: Sources, request: Request, query: Query) -> Response:
     try:
         if query.path == "faults/wait":
             await _wait(sources, query)
-        return await _with_control(sources, partial(_serve_api, request, query))
+        return await supervised(sources, partial(_serve_api, request, query))
     except (ClusterError, UsageError) as error:
         return json_response({"error": str(error)}, 400)
     except (ValueError, RecursionError) as error:
@@ -116,7 +116,8 @@ async def _wait(sources: Sources, query: Query) -> None:
         raise UsageError(f"the timeout is {timeout}, expected at most {longest:g} seconds")
     until = time.monotonic() + (longest if timeout is None else timeout)
     while time.monotonic() < until:
-        if not any(str(rule["id"]) == id_ and not rule["fired"] for rule in await supervised(sources, "rules")):
+        rules = await supervised(sources, ControlClient.rules)
+        if not any(str(rule["id"]) == id_ and not rule["fired"] for rule in rules):
             return
         await asyncio.sleep(_POLL_INTERVAL / SECOND)
 
@@ -131,39 +132,39 @@ def _serve_api(request: Request, query: Query, control: ControlClient) -> Respon
         fields = json.loads(request.body)
         if not isinstance(fields, dict) or fields.keys() - set(FIELDS):
             raise ValueError(f"expected an object with some of the fields {', '.join(FIELDS)}")
-        return json_response(control.request("add_rule", **fields), 201)
+        return json_response(control.add_rule(**fields), 201)
     if request.method == "DELETE":
-        rules = control.request("remove_rules", id=request.argument("id"))
+        rules = control.remove_rules(id=request.argument("id"))
         failure = control.never_fired(rules)
     elif query.path == "faults/wait":
         failure = control.wait_for_rule(query.required("id"), 0)
-        rules = [rule for rule in control.request("rules") if str(rule["id"]) == query.text("id")]
+        rules = [rule for rule in control.rules() if str(rule["id"]) == query.text("id")]
     else:
-        rules, failure = control.request("rules"), None
+        rules, failure = control.rules(), None
     return json_response({"error": failure}, 409) if failure else json_response(rules)
 
 
 async def faults(sources: Sources, query: Query) -> Context:
-    everyone, events, rules = await asyncio.gather(
-        *(supervised(sources, one) for one in ("members", "events", "rules"))
+    everyone, events, rules = await supervised(
+        sources, lambda control: (control.members(), control.events(), control.rules())
     )
-    services = list(dict.fromkeys(_service_of(member["name"]) for member in everyone))
+    services = list(dict.fromkeys(member.service for member in everyone))
     service = query.text("service") or services[0]
     if service not in services:
         raise NotFoundError(f"the cluster does not run {service[:40]!r}; it has {', '.join(services)}")
-    members = [member for member in everyone if _service_of(member["name"]) == service]
-    events = [event for event in events if _service_of(event["member"]) in (service, "")]
+    members = [member for member in everyone if member.service == service]
+    events = [event for event in events if _service_of(event.member) in (service, "")]
     window, now = query.number("window") or _WINDOW // SECOND, time.time()
-    kind = TARGETS[service]
-    writer = _writer_of(sources, kind)
-    lanes = [lane(member, events, now, window) for member in members]
+    kind = TARGETS.get(service)
+    writer = _writer_of(sources, kind) if kind else None
+    lanes = [lane(member.name, member.role, events, now, window) for member in members]
     return {
-        "modes": kind.modes if getattr(sources, kind.source) else (),
+        "modes": kind.modes if kind and getattr(sources, kind.source) else (),
         "writer": writer and _counts(writer, everyone),
         "services": services,
         "service": service,
         "members": members,
-        "partitioned": any(member["cut"] or member["lost"] for member in everyone),
+        "partitioned": any(member.cut or member.lost for member in everyone),
         "selectors": import_module(f"quorate.faults.protocols.{service}").SELECTORS if service in SERVICES else (),
         "actions": ACTIONS,
         "rules": [rule for rule in rules if rule["service"] == service],
@@ -173,13 +174,13 @@ async def faults(sources: Sources, query: Query) -> Context:
     }
 
 
-def _counts(writer: Writer, members: Sequence[Mapping[str, Any]]) -> Context:
+def _counts(writer: Writer, members: Sequence[messages.MemberStatus]) -> Context:
     """Return a copy of the writer's state, because the page is rendered in another thread."""
     port = writer.target.server.rpartition(":")[2]
     return {
         "state": "unavailable" if writer.state == "writing" and writer.unavailable else writer.state,
         "mode": writer.target.mode,
-        "member": next((one["name"] for one in members if one["address"].endswith(f":{port}")), ""),
+        "member": next((one.name for one in members if one.address.endswith(f":{port}")), ""),
         "acknowledged": len(writer.acknowledged),
         "unverified": len(writer.acknowledged) - writer.verified,
         "failed": writer.failed,
@@ -194,41 +195,41 @@ def _writer_lane(writer: Writer, now: float, window: float) -> Context:
     for start, end in writer.outages:
         changes += [(start, "unavailable"), (end, "writing")]
     changes += [(writer.ended, "stopped")] * bool(writer.ended)
-    events = [{"time": at, "member": "writer", "what": what, "fault": False} for at, what in changes if at < now]
-    return lane({"name": "writer", "role": writer.state}, events, now, window)
+    events = [messages.Event(at, "writer", what) for at, what in changes if at < now]
+    return lane("writer", writer.state, events, now, window)
 
 
 def _service_of(member: str) -> str:
     return member.partition("/")[0]
 
 
-def lane(member: Mapping[str, Any], events: Sequence[Mapping[str, Any]], now: float, window: float) -> Context:
+def lane(name: str, present_role: str, events: Sequence[messages.Event], now: float, window: float) -> Context:
     """Return a member's roles, faults and elections during the last ``window`` seconds."""
 
     def percent(at: float) -> float:
         return round(min(max(100 - (now - at) / window * 100, 0), 100), 2)
 
-    own = [event for event in events if event["member"] in (member["name"], _service_of(member["name"]), "")]
-    roles = [event for event in own if not (event["fault"] or event.get("election"))]
-    changes = [(percent(event["time"]), event["what"]) for event in roles] or [(0, member["role"])]
+    own = [event for event in events if event.member in (name, _service_of(name), "")]
+    roles = [event for event in own if not (event.fault or event.election)]
+    changes = [(percent(event.time), event.what) for event in roles] or [(0, present_role)]
     spans = [
         RoleSpan(role, start, max(round(end - start, 2), 0.3))
         for (start, role), (end, _) in pairwise([*changes, (100, "")])
         if end > 0
     ]
-    recent = [event for event in own if event["time"] > now - window]
-    marks = [percent(event["time"]) for event in recent if event["fault"]]
-    elections = [(percent(event["time"]), event["what"]) for event in recent if event.get("election")]
-    return {"member": member["name"], "spans": spans, "faults": marks, "elections": elections}
+    recent = [event for event in own if event.time > now - window]
+    marks = [percent(event.time) for event in recent if event.fault]
+    elections = [(percent(event.time), event.what) for event in recent if event.election]
+    return {"member": name, "spans": spans, "faults": marks, "elections": elections}
 
 
-def with_delays(events: Sequence[Mapping[str, Any]]) -> list[Context]:
+def with_delays(events: Sequence[messages.Event]) -> list[Context]:
     """Pair each event with the seconds since the last fault, or None."""
     rows = []
     injected = float("-inf")
     for event in events:
-        delay = event["time"] - injected
-        rows.append({"event": event, "delay": None if event["fault"] or delay > _AFTERMATH // SECOND else delay})
-        if event["fault"]:
-            injected = event["time"]
+        delay = event.time - injected
+        rows.append({"event": event, "delay": None if event.fault or delay > _AFTERMATH // SECOND else delay})
+        if event.fault:
+            injected = event.time
     return rows

@@ -5,6 +5,7 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
+from quorate.cluster.control_client import ControlClient
 from quorate.cluster.verdict import NOT_SERVING, SERVING
 from quorate.console.members import MemberRow, MemberTable, probe_members
 from quorate.console.query import Query
@@ -51,18 +52,18 @@ async def overview(sources: Sources, query: Query) -> Context:
 async def _children(sources: Sources) -> Context:
     """Return the supervisor's description of each member by address, if there is a supervisor."""
     try:
-        members = await sources.recent.get("children", partial(supervised, sources, "members"))
+        members = await sources.recent.get("children", partial(supervised, sources, ControlClient.members))
     except QuorateError:
         return {}
-    return {member["address"]: member for member in members or ()}
+    return {member.address or member.name: member for member in members or ()}
 
 
 def _unprobed(sources: Sources, children: Context) -> list[MemberTable]:
     """Return the members of secured services, with the roles that the supervisor knows."""
     tables: dict[str, MemberTable] = {}
     for address, child in children.items():
-        if (name := child["name"].partition("/")[0]) not in sources.members:
-            row = MemberRow(address, SERVING if child["serves"] else NOT_SERVING, child["role"])
+        if (name := child.service) not in sources.members:
+            row = MemberRow(address, SERVING if child.serves else NOT_SERVING, child.role)
             tables.setdefault(name, MemberTable(name, (), [])).members.append(row)
     return list(tables.values())
 

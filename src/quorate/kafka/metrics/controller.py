@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from quorate.common.metrics import Family, counter, gauge, labels
-from quorate.kafka.apis.admin import loggers
-from quorate.kafka.metadata.image import TOPIC, MetadataDelta, MetadataImage
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.quorum.member import ControllerMember
 
 if TYPE_CHECKING:
@@ -37,23 +36,6 @@ class UncleanElectionCounter:
                     self._epochs[key] = state.leader_epoch
                     # An election in the first image happened before this node began to count.
                     self.count += not delta.is_snapshot
-
-
-class SettingChangeCounter:
-    """A metadata listener that counts changes of features, ACLs, quotas, users, and all settings except topics'."""
-
-    def __init__(self) -> None:
-        self._count = 0
-
-    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        configs = any(kind != TOPIC for kind, _ in delta.configs)
-        if configs or delta.features or delta.acls or delta.quotas or delta.scram or delta.is_snapshot:
-            self._count += 1
-
-    def family(self) -> Family:
-        """Return the metric, which includes the changes of this node's log levels."""
-        text = "Changes of features, ACLs, quotas, users, log levels and settings, except those of topics"
-        return counter("quorate_kafka_setting_changes_total", text, self._count + loggers.alterations())
 
 
 def families(node: "KafkaNode", elections: UncleanElectionCounter) -> Iterator[Family]:

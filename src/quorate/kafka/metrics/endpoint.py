@@ -38,8 +38,6 @@ class MetricsEndpoint:
         self._idle = broker.IdleRatio(node.env, busy)
         self._elections = controller.UncleanElectionCounter()
         node.metadata.listen(self._elections)
-        self._settings = controller.SettingChangeCounter()
-        node.metadata.listen(self._settings)
         self._waiting: list[Pending] = []
         self._lines: Iterator[str] = iter(())
         self._written: list[str] = []
@@ -82,7 +80,6 @@ class MetricsEndpoint:
         if node.broker is not None:
             yield from broker.families(node.broker, self._idle)
         yield from controller.families(node, self._elections)
-        yield self._settings.family()
         yield ready_gauge(not node.problem)
         yield internal_errors.metric()
         process = self._usage()

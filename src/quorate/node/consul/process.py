@@ -149,7 +149,7 @@ class AgentProcess:
     def _route(self, request: Request) -> Response | Pending:
         if request.path == STATUS_PATH:
             report = self._client_report() if self._server is None else self._server.report()
-            return json_response({**report, "tokens_replaced": self.agent.config.acl != self._loaded.acl})
+            return json_response(report)
         return self.agent.route(request)
 
     def _client_report(self) -> dict[str, object]:

@@ -252,7 +252,6 @@ class ServerPart:
         """Return the role and the progress, for ``quorate status`` and the console."""
         status = self._membership.status()
         found = {"node": status.contact.name, "role": self._role(), "applied": status.applied, "ballot": status.term}
-        found["lock_delays"] = 0 if self._registry is None else len(self._registry.registry.service.machine.delays)
         return {**found, "health": self._health()._asdict(), "build": builds.running()}
 
     def _report_role(self) -> None:

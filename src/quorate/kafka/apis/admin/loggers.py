@@ -17,13 +17,6 @@ LEVELS: Final = {
 }
 _SET, _DELETE = 0, 1
 
-_alterations = 0
-
-
-def alterations() -> int:
-    """Return how often ``alter`` has set levels in this process."""
-    return _alterations
-
 
 def levels() -> dict[str, str]:
     """Return the effective level of each logger."""
@@ -38,7 +31,6 @@ def _name(logger: logging.Logger) -> str:
 
 def alter(changes: list[Message], validate_only: bool) -> None:
     """Apply the ``configs`` of IncrementalAlterConfigs atomically. Raises KafkaError if any is invalid."""
-    global _alterations
     known = logging.root.manager.loggerDict
     for change in changes:
         name, operation, value = change["name"], change["config_operation"], change["value"]
@@ -55,7 +47,6 @@ def alter(changes: list[Message], validate_only: bool) -> None:
         if operation == _DELETE and name == ROOT:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Removing the log level of the root logger is not allowed")
     if not validate_only:
-        _alterations += 1
         for change in changes:
             logger = logging.root if change["name"] == ROOT else logging.getLogger(change["name"])
             logger.setLevel(LEVELS[change["value"]] if change["config_operation"] == _SET else logging.NOTSET)

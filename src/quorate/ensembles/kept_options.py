@@ -11,9 +11,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from quorate.cli import up_options
 from quorate.cluster.data_dir import MARKER
 from quorate.cluster.services.postgres import PROGRAM_SETTINGS
+from quorate.ensembles.settings import canonical, checked, shown
 from quorate.errors import UsageError
 from quorate.runtime.disk.atomic_write import replace
 
@@ -49,8 +49,9 @@ class KeptOptions:
             with open(self.path, "rb") as file:
                 found = json.load(file)
             self.security = {**found["security"]}
-            for position, pair in enumerate(found["set"].items(), 1):
-                service, key, value = up_options.setting("=".join(pair), position)
+            for name, value in found["set"].items():
+                service, _, key = name.partition(".")
+                service, key = checked(service, key, value)
                 if _NOT_KEPT.fullmatch(f"{service}.{key}"):
                     raise UsageError(f"{service}.{key} is accepted only on the command line; remove it from this file")
                 self.settings[f"{service}.{key}"] = value
@@ -71,7 +72,7 @@ class KeptOptions:
                 dropped = self.security.pop(name.removeprefix(_SECURITY), None)
             else:
                 service, _, key = name.partition(".")
-                dropped = self.settings.pop(".".join(up_options.canonical(service, key)), None)
+                dropped = self.settings.pop(".".join(canonical(service, key)), None)
             if dropped is None:
                 warnings += f"warning: --unset {name.partition('=')[0]}: the data folder keeps no such setting\n"
         return warnings
@@ -79,7 +80,7 @@ class KeptOptions:
     def update(self, settings: Mapping[str, Mapping[str, str]], security: Mapping[str, Any]) -> str:
         """Add the options of this start. Return lines that list the older ones, and those that will not be kept."""
         overrides = {f"{service}.{key}": value for service, values in settings.items() for key, value in values.items()}
-        older = [up_options.shown(name, value) for name, value in self.settings.items() if name not in overrides]
+        older = [shown(name, value) for name, value in self.settings.items() if name not in overrides]
         older += [_SECURITY + name for name in self.security if name not in security]
         self.settings |= overrides
         self.security |= security

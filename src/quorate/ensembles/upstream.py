@@ -7,13 +7,13 @@ import os
 import re
 import socket
 import ssl
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
-from quorate.cluster.child import Child
+from quorate.cluster import launcher
 from quorate.cluster.data_dir import DataFolder
+from quorate.cluster.member import Member
 from quorate.cluster.services import HOST, SERVICES
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
@@ -53,25 +53,30 @@ class Upstream:
                 _request(service, address, *_QUESTIONS[service])
         if "sentinel" in servers:
             self._master_name, master = _master(servers["sentinel"][0])
-            if not servers["redis"]:
+            if not servers.get("redis"):
                 _request("redis", master, *_QUESTIONS["redis"], "--upstream sentinel: its master")
                 self._addresses["redis"] = [master]
 
-    def add(self, folder: DataFolder, description: dict[str, Any]) -> list[Child]:
-        """Add the services to the result of ``discovery.describe``, and return their proxies."""
-        description |= {"upstream": self._addresses, "master_name": self._master_name or description["master_name"]}
-        children = []
+    def proxies(self, folder: DataFolder) -> list[Member]:
+        """Return one member for each service."""
+        members = []
         for name, addresses in self._addresses.items():
             key = SERVICES[name].endpoints[name]
             port = folder.ports[name][0][key]
-            description["endpoints"][name] = description["advertised"][name] = [f"{HOST}:{port}"]
-            if login := {field: value for field, variable in _LOGINS[name].items() if (value := os.getenv(variable))}:
-                description["credentials"][name] = login
-            words = [sys.executable, "-m", "quorate.faults.proxy", name, str(port), *addresses]
-            log = os.path.join(folder.path, f"{name}-proxy.log")
-            reason = "its servers are upstream, and use their own clocks"
-            children.append(Child(f"{name}/1", f"{HOST}:{port}", "-", words, log, None, {key: port}, reason))
-        return children
+            login = {field: value for field, variable in _LOGINS[name].items() if (value := os.getenv(variable))}
+            proxy = Member(
+                name,
+                1,
+                folder.create_member(name, 1),
+                launcher.python("quorate.faults.proxy", name, str(port), *addresses),
+                ports={key: port},
+                endpoints={name: f"{HOST}:{port}"},
+                credentials=login,
+                upstream=addresses,
+                master_name=self._master_name if name == "sentinel" else "",
+            )
+            members.append(proxy)
+        return members
 
 
 def _master(sentinel: str) -> tuple[str, str]:

@@ -1,0 +1,81 @@
+"""The description of a cluster: the producers of its members, and its lifetime.
+
+The one entry point is ``cluster.start.run(description, ready)``. ``quorate up`` calls it in its own process.
+``testing.supervisor_process.SupervisorProcess(description)`` calls it in a child, for ``run``, ``explore`` and tests.
+
+Folders and free ports are known only once the supervisor has locked the data folder. A description therefore holds
+producers, which the supervisor asks for their members. There are two: ``quorate.ensembles`` for the options of ``up``
+and the fixtures, and ``quorate.compose`` for containers.
+"""
+
+import math
+import os
+from collections.abc import Collection, Sequence
+from functools import cached_property
+from typing import NamedTuple, Protocol
+
+from quorate.cluster.data_dir import DataFolder
+from quorate.cluster.member import Member
+
+
+class Producer(Protocol):
+    """A source of members. It is pickled on its way to a supervisor in another process."""
+
+    @property
+    def services(self) -> Collection[str]:
+        """The services of its members, whose servers are imported ahead."""
+
+    def members(self, site: "Site") -> Sequence[Member]:
+        """Return the members. This is called once, in the supervisor's process. Raises UsageError."""
+
+
+class ClusterDescription(NamedTuple):
+    """A cluster to start."""
+
+    producers: Sequence[Producer]
+    data_dir: str = ""
+    """The data folder. If it is empty, ``SupervisorProcess`` chooses a temporary one."""
+    temporary: bool = False
+    """Whether the data folder is created, and deleted at the end."""
+    fsync: bool = False
+    """Whether the members sync their files even in a temporary folder."""
+    faults: bool = True
+    """Whether faults of the network, the clock and single requests may be injected, and data may be reset."""
+    safeguards: bool = False
+    """Whether the members may protect their clients more than the originals do."""
+    log_level: str = "info"
+    timeout: float = math.inf
+    """The seconds after which the start fails, unless all members are serving."""
+    console: bool = False
+    console_port: int | None = None
+    """The web console's port. 0 means a free one, and None the usual one if that is free."""
+    parent: int | None = None
+    """The supervisor's parent, if its exit stops the cluster. Such a cluster is a test's, and is never discovered."""
+    owner: int = 0
+    """The process for which ``parent`` has started the cluster, if that is another one."""
+
+    @property
+    def services(self) -> list[str]:
+        return list(dict.fromkeys(service for producer in self.producers for service in producer.services))
+
+
+class Site:
+    """Gives folders and ports to the producers of one cluster."""
+
+    def __init__(self, description: ClusterDescription) -> None:
+        self.description = description
+        self.members: list[Member] = []
+        """The members of the earlier producers."""
+
+    @cached_property
+    def data(self) -> DataFolder:
+        """The locked data folder. It is created on first use, so that an early refusal leaves nothing behind."""
+        return DataFolder(self.description.data_dir)
+
+    def folder(self, service: str, number: int) -> str:
+        """Create a member's directory if necessary, and return its absolute path. Raises UsageError."""
+        return os.path.abspath(self.data.create_member(service, number))
+
+    def free_port(self) -> int:
+        """Return a port of 127.0.0.1 that no other member or starting cluster gets. Raises UsageError."""
+        return self.data.reserve_port()

@@ -1,0 +1,75 @@
+"""One member of a cluster: everything that the supervisor and its clients know about one server.
+
+A cluster is a list of members. They may differ in everything, also within a service. ``cluster.description`` explains
+how a list is produced and started.
+"""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from quorate.runtime.net.container import ContainerNetwork
+
+LOG: Final = "log"
+"""The file in a member's folder that has its output."""
+
+
+class Member(NamedTuple):
+    """A server to run. All addresses are ``host:port``."""
+
+    service: str
+    """Its key in the service table."""
+    number: int
+    """Its number, which is unique in the service. A Kafka broker's should be its id, by which the helpers find it."""
+    folder: str
+    """Its own directory, from ``Site.folder``."""
+    command: Sequence[str]
+    """Its program and arguments. For one of our servers, this is for example ``launcher.quorate("kafka", file)``."""
+    environment: Mapping[str, str] = {}
+    """Its own variables. They override those of the supervisor."""
+    files: Mapping[str, str] = {}
+    """The texts that are written before the cluster starts, by their paths relative to ``folder``."""
+    prepare: Callable[[], str] = lambda: ""
+    """Called before each start, for example to format a directory. It returns the reason to wait, or ""."""
+    after: Sequence[str] = ()
+    """The names of the members that must have responded before this one is started."""
+
+    ports: Mapping[str, int] = {}
+    """All ports on which it listens, by the names of ``Service.ports`` where those apply."""
+    endpoints: Mapping[str, str] = {}
+    """The addresses for clients on this machine, by the labels of ``Service.endpoints``. A controller has none."""
+    advertised: Mapping[str, str] = {}
+    """The addresses that are shown to the user, where they differ from ``endpoints``."""
+    credentials: Mapping[str, str] = {}
+    """The login for ``endpoints``, with the names of ``Service.credentials``."""
+    page: str = "-"
+    """The URL of its status page."""
+
+    container: str = ""
+    """The name of the container for which it stands. Commands accept that in place of ``name``."""
+    network: "ContainerNetwork | None" = None
+    """Its own address and names. The supervisor passes them to ``command`` and ``proxy`` as variables."""
+
+    polled_at: str = ""
+    """For an external program, which cannot report its role: the address at which the supervisor asks for it."""
+    proxy: Sequence[str] = ()
+    """For Redis: the process that holds its port and applies the fault rules (``services.redis.proxy_command``)."""
+    upstream: Sequence[str] = ()
+    """If the member is only a proxy: the addresses of the servers behind it."""
+    master_name: str = ""
+    """For a sentinel: the name of the master that clients should ask for."""
+
+    @property
+    def name(self) -> str:
+        """The name in the status table and in commands, such as ``kafka/1``."""
+        return f"{self.service}/{self.number}"
+
+    @property
+    def address(self) -> str:
+        """The address of its first endpoint, or "" if it has no clients."""
+        return next(iter(self.endpoints.values()), "")
+
+    @property
+    def log(self) -> str:
+        return os.path.join(self.folder, LOG)

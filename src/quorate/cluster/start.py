@@ -1,0 +1,107 @@
+"""Starts a cluster from its description, and supervises it in this process."""
+
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+
+from quorate import __version__
+from quorate.cluster import console_launcher, discovery
+from quorate.cluster.console_launcher import ConsoleLauncher
+from quorate.cluster.data_dir import CONTROL
+from quorate.cluster.description import ClusterDescription, Site
+from quorate.cluster.member import Member
+from quorate.cluster.services import HOST
+from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
+from quorate.common.time_units import SECOND
+from quorate.errors import UsageError
+from quorate.runtime.disk.secret_files import restrict_umask
+from quorate.runtime.process import syscalls
+
+Ready = Callable[[Sequence[Member], str | None], None]
+"""Called once all members are serving, with the members and the console's URL."""
+
+
+def run(description: ClusterDescription, ready: Ready, *, repeat_table: bool = False) -> int:
+    """Run the cluster until a stop signal, and return 0. ``repeat_table`` is as for ``Supervisor``.
+
+    Raises:
+        UsageError: The description is refused. No member has been started.
+        QuorateError: A member does not start.
+    """
+    with ExitStack() as stack:
+        if description.temporary:
+            # For a path such as new/../old/., makedirs would not report that the directory exists.
+            description = description._replace(data_dir=os.path.realpath(description.data_dir))
+            stack.enter_context(_temporary(description.data_dir))
+            if not description.fsync:
+                stack.enter_context(syscalls.without_syncs())
+        restrict_umask()
+        site = Site(description)
+        members = _produce(site)
+        site.data.install(members)
+        console = _console(description, secured=any(member.credentials for member in members))
+        supervisor = Supervisor(
+            f"quorate {__version__}, data in {description.data_dir}",
+            members,
+            site.data.lock,
+            lambda: ready(members, console.url if console else None),
+            # A clean shutdown saves data, and waits for members that a fault has removed.
+            0 if description.temporary else STOP_TIMEOUT / SECOND,
+            control=os.path.join(description.data_dir, CONTROL),
+            network=description.faults,
+            parent=description.parent,
+            owner=description.owner,
+            console=console,
+            repeat_table=repeat_table,
+            ready_seconds=description.timeout,
+        )
+        # A test's cluster is not recorded, so that commands never find it by accident.
+        if description.parent is None:
+            stack.enter_context(discovery.recorded(description.data_dir))
+        return supervisor.run()
+
+
+def _produce(site: Site) -> list[Member]:
+    """Ask each producer for its members. Raises UsageError."""
+    for producer in site.description.producers:
+        for member in producer.members(site):
+            if any(member.name == other.name for other in site.members):
+                raise UsageError(f"the member {member.name} is described twice; start {member.service} in only one way")
+            site.members.append(member)
+    return site.members
+
+
+@contextmanager
+def _temporary(path: str) -> Iterator[None]:
+    """Create a directory, and delete it at the end of the block. Raises UsageError if it exists."""
+    # These signals wait for the supervisor's handlers, because they would skip the deletion.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    try:
+        try:
+            os.makedirs(path, 0o700)
+        except FileExistsError:
+            raise UsageError(f"--temporary: {path} exists, expected a new name in --data-dir") from None
+        # While it is open, a directory that takes its place cannot get the same inode.
+        created = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            yield
+        finally:
+            with suppress(OSError):
+                if os.path.samestat(os.fstat(created), os.stat(path)):
+                    shutil.rmtree(path, ignore_errors=True)
+            os.close(created)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _console(description: ClusterDescription, secured: bool) -> ConsoleLauncher | None:
+    """Listen on the console's port, if the cluster has a console. Raises UsageError."""
+    if not description.console:
+        return None
+    listener = console_launcher.listen(HOST, description.console_port)
+    if description.console_port is None and listener.getsockname()[1] != console_launcher.USUAL_PORT:
+        sys.stderr.write(f"the console's default port {console_launcher.USUAL_PORT} is in use, so it gets another\n")
+    return ConsoleLauncher(listener, description.data_dir, description.faults, secured)
