@@ -26,6 +26,7 @@ class ConfigError(UsageError):
     def __init__(self, message: str, file: str | None = None, line: int | None = None) -> None:
         where = "" if file is None else f"{file}: " if line is None else f"{file}:{line}: "
         super().__init__(where + message)
+        self.reason = message
         self.file = file
         self.line = line
 

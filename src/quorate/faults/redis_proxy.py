@@ -29,15 +29,17 @@ def main(port: str, host: str, folder: str, path: str, *tls: str) -> int:
     os.chdir(folder)
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
-        assert env.interception is not None
-        injector = Injector(env.interception)
+        injector = None if env.interception is None else Injector(env.interception)
 
         def accept() -> Handler:
-            return Interceptor(injector, RedisAdapter(), Forwarder([partial(env.connect_locally, path)]))
+            forwarder = Forwarder([partial(env.connect_locally, path)])
+            return forwarder if injector is None else Interceptor(injector, RedisAdapter(), forwarder)
 
         context = None
         if tls:
-            certificate, key, authority, clients = tls
+            certificate, key, authority, clients, *plain_ports = tls
+            for plain_port in filter(None, map(int, plain_ports)):
+                env.listen(host, plain_port, accept)
             context = accepting(_CLIENT_CERTIFICATES[clients.lower()])
             PemSource(PemFiles(certificate, key, authority)).load(context)
         env.secured(context, None).listen(host, int(port), accept)

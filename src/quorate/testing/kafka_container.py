@@ -9,34 +9,29 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, NoReturn, Self
 
-from quorate.cluster.services import HOST, SERVICES
+from quorate.cluster.services import HOST
 from quorate.common import properties
 from quorate.common.address import split_host_port
-from quorate.common.settings import IgnoredSettings, Setting
 from quorate.errors import ConfigError, UsageError
 from quorate.testing.cluster import Cluster
-from quorate.testing.specs import Kafka
 
 _PLAINTEXT: Final = "PLAINTEXT"
-_DEFAULTS: Final = {"offsets.topic.num.partitions": "1"}
-"""The settings in which the original differs from a single node of ``quorate up``."""
-_NODE: Final = {
-    "process.roles": "broker,controller",
-    "node.id": "1",
-    "broker.id": "1",
-    "listeners": f"PLAINTEXT://{HOST}:9092,CONTROLLER://{HOST}:9093",
-    "controller.listener.names": "CONTROLLER",
-    "controller.quorum.voters": f"1@{HOST}:9093",
+_DEFAULTS: Final = {
+    "KAFKA_BROKER_ID": "1",
+    "KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS": "1",
+    "KAFKA_TRANSACTION_STATE_LOG_NUM_PARTITIONS": "3",
+    "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
 }
-"""A node like that of ``quorate up``, with which the user's settings are checked."""
-_PROTOCOL_MAP: Final = "listener.security.protocol.map"
-_MANAGED: Final = re.compile(f"{SERVICES['kafka'].managed}|{_PROTOCOL_MAP}|inter.broker.listener.name")
+_MANAGED: Final = re.compile(
+    r"KAFKA_((ADVERTISED_)?LISTENERS|LISTENER_SECURITY_PROTOCOL_MAP|INTER_BROKER_LISTENER_NAME|PROCESS_ROLES|LOG_DIRS?"
+    r"|CONTROLLER_(LISTENER_NAMES|QUORUM_(VOTERS|BOOTSTRAP_SERVERS))|ZOOKEEPER_CONNECT)"
+)
 _SECURED: Final = re.compile(r"(SSL|SASL_PLAINTEXT):|:\s*(SASL|SSL)")
 _ASSIGNMENT: Final = re.compile(r"(?:export\s+)?(\w+)\s*=\s*(.*)")
 
 _USE_SPEC: Final = "for SASL or TLS, use Cluster(kafka=Kafka(sasl=…, tls=…))"
 _NO_NETWORK: Final = "the broker listens on loopback, where containers cannot reach it; use Quorate's image"
-_NO_FILES: Final = "the broker is a local process, so settings can name local files"
+_NO_FILES: Final = "there is no container; use a compose file, or Cluster(kafka=Kafka(config=…))"
 _NO_DOCKER: Final = "there is no container; cluster.kafka has the helpers, and cluster.kafka[1] is the process"
 _NO_WAIT: Final = "start() returns once the broker is serving"
 
@@ -104,6 +99,7 @@ class KafkaContainer:
         self.listener_name = listener_name
         self.security_protocol = security_protocol
         self.env = dict(env or {})
+        self._id = 1
         self._host_port: int | None = None
         self._cluster: Cluster | None = None
         self._check_ports(ports or ())
@@ -149,6 +145,10 @@ class KafkaContainer:
             if _port_number(port) != self.port:
                 _warn(f"the port {port}", f"the broker has only the port {self.port}", 2)
 
+    def with_cluster_id(self, cluster_id: str) -> Self:
+        """Set the id of the cluster."""
+        return self.with_env("CLUSTER_ID", cluster_id)
+
     def with_kraft(self) -> Self:
         """Return the broker unchanged. It is always in KRaft mode."""
         return self
@@ -181,10 +181,23 @@ class KafkaContainer:
             raise UsageError("KafkaContainer: the broker is already running")
         self.configure()
         self._configure()
-        config, unused = _settings({name: str(value) for name, value in self.env.items()}, self.listener_name)
-        for variable, reason in unused.items():
-            _warn(variable, reason)
-        self._cluster = Cluster(kafka=Kafka(config=_DEFAULTS | config, port=self._host_port)).start(timeout)
+        variables = {}
+        for name, value in self.env.items():
+            if not _MANAGED.fullmatch(name):
+                variables[name] = str(value)
+            elif _SECURED.search(str(value).upper()):
+                _refuse(f"the security protocol in {name}", _USE_SPEC)
+            else:
+                _warn(name, "Quorate chooses the broker's roles, listeners and directories")
+        # Most tests do not need the broker's modules.
+        from quorate.compose.single_broker import SingleBroker
+
+        own_id = {"KAFKA_BROKER_ID": variables["KAFKA_NODE_ID"]} if "KAFKA_NODE_ID" in variables else {}
+        broker = SingleBroker(_DEFAULTS | own_id | variables, self.listener_name, self._host_port)
+        for notice in broker.notices:
+            warnings.warn(f"KafkaContainer: {notice}", stacklevel=2)
+        self._id = broker.id
+        self._cluster = Cluster._of(broker).start(timeout)
         return self
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:
@@ -232,21 +245,20 @@ class KafkaContainer:
 
     def get_logs(self) -> tuple[bytes, bytes]:
         """Return the broker's log as the standard output, and an empty standard error."""
-        return Path(self.cluster.kafka[1].log).read_bytes(), b""
+        return Path(self.cluster.kafka[self._id].log).read_bytes(), b""
 
     @property
     def status(self) -> str:
         """One of ``not_started``, ``running`` and ``exited``."""
         if self._cluster is None:
             return "not_started"
-        return "running" if self._cluster.running and self._cluster.kafka[1].pid else "exited"
+        return "running" if self._cluster.running and self._cluster.kafka[self._id].pid else "exited"
 
     def reload(self) -> None:
         """Do nothing, because ``status`` is always current."""
 
     # ---- The methods that need a container
 
-    with_cluster_id = _without_effect("with_cluster_id", "the id is random")
     with_command = _without_effect("with_command")
     with_name = _without_effect("with_name")
     with_tmpfs_mount = _without_effect("with_tmpfs_mount", "the data is in $TMPDIR")
@@ -296,39 +308,3 @@ def _assignment(line: str) -> tuple[str, str]:
         return name, re.sub(r"\s+#.*", "", value)
     (value,) = shlex.split(value, comments=True)
     return name, value
-
-
-class _UnusedVariables(IgnoredSettings):
-    """Collects the reason why a setting has no effect, by variable."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.reasons: dict[str, str] = {}
-
-    def add(self, setting: Setting, reason: str) -> None:
-        self.reasons[setting.source] = reason
-
-
-def _settings(env: Mapping[str, str], listener: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the broker's settings by key, and the reason for each variable that has no effect. Raises UsageError."""
-    if not env:
-        return {}, {}
-    # Most tests do not need the broker's modules.
-    from quorate.kafka.config import parser, variables
-
-    unused = _UnusedVariables()
-    found = variables.from_variables(env, unused)
-    for variable in sorted(env.keys() - {setting.source for setting in found.values()}):
-        unused.reasons[variable] = "it is not a setting of the broker"
-    settings = []
-    for key, setting in found.items():
-        if key in (_PROTOCOL_MAP, "listeners", "advertised.listeners") and _SECURED.search(setting.value.upper()):
-            _refuse(f"the security protocol in {setting.source}", _USE_SPEC)
-        if not _MANAGED.fullmatch(key):
-            renamed = key.replace(f"listener.name.{listener.lower()}.", "listener.name.plaintext.")
-            settings.append(setting._replace(key=renamed))
-        elif setting.value != _NODE.get(key):
-            unused.add(setting, "Quorate chooses the broker's id, listeners and directories")
-    node = [Setting(key, value, "KafkaContainer") for key, value in _NODE.items()]
-    parser.build([*node, *settings], "KafkaContainer", HOST, {}, unused)
-    return {each.key: each.value for each in settings if each.source not in unused.reasons}, unused.reasons

@@ -22,7 +22,6 @@ def test_life_cycle_with_settings_and_a_fixed_port() -> None:
         "KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://kafka:9092",
         "KAFKA_ZOOKEEPER_CONNECT": "zookeeper:2181",
         "KAFKA_CONFLUENT_SUPPORT_METRICS_ENABLE": "false",
-        "KAFKA_HEAP_OPTS": "-Xmx1g",
     }
     container = KafkaContainer(port=29092, listener_name="OUTSIDE", env=unused).with_kraft()
     container.with_envs(KAFKA_NUM_PARTITIONS=3, KAFKA_BROKER_ID=1, KAFKA_LISTENER_NAME_OUTSIDE_MAX_CONNECTIONS=500)
@@ -32,7 +31,7 @@ def test_life_cycle_with_settings_and_a_fixed_port() -> None:
         with pytest.warns(UserWarning, match="has no effect") as caught:
             container.start(TIMEOUT_S)
         ours = [str(warning.message) for warning in caught if warning.category is UserWarning]
-        assert sorted(message.split()[1] for message in ours) == sorted(unused)
+        assert sorted(message.split()[1].rstrip(":") for message in ours) == sorted(unused)
         statuses.append(container.status)
         address = f"{container.get_container_host_ip()}:{container.get_exposed_port(29092)}"
         assert container.get_bootstrap_server() == address == f"127.0.0.1:{port}"
@@ -42,7 +41,7 @@ def test_life_cycle_with_settings_and_a_fixed_port() -> None:
         assert (settings["num.partitions"].value, settings["offsets.topic.num.partitions"].value) == ("3", "1")
         assert b"INFO" in container.get_logs()[0]
         folder = container.cluster.data_dir
-        assert "listener.name.plaintext.max.connections=500" in Path(folder, "kafka/1/server.properties").read_text()
+        assert "listener.name.outside.max.connections=500" in Path(folder, "kafka/1/server.properties").read_text()
         with pytest.raises(UsageError, match="already running"):
             container.start()
     finally:
@@ -61,7 +60,7 @@ def test_life_cycle_with_settings_and_a_fixed_port() -> None:
         (lambda: KafkaContainer(ports=[9093, 2181]), "the port 2181"),
         (lambda: KafkaContainer().with_bind_ports(9092, 9092), "the port 9092"),
         (lambda: KafkaContainer().with_kwargs(mem_limit="1g"), "mem_limit"),
-        (lambda: KafkaContainer().with_cluster_id("abc").with_kraft(), "with_cluster_id()"),
+        (lambda: KafkaContainer().with_name("abc").with_kraft(), "with_name()"),
         (lambda: KafkaContainer().stop(delete_volume=False), "an argument of stop()"),
     ],
 )

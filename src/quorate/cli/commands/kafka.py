@@ -41,6 +41,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="a setting that replaces the one from the file or the variables (may be repeated)",
     )
+    # `--compose` passes what an image would create (kafka.config.first_start).
+    parser.add_argument("--first-start", help=argparse.SUPPRESS)
     strict_config.add_argument(parser)
     parser.add_argument(
         "--export",
@@ -75,6 +77,14 @@ class _Source:
             self.cluster_id, self.scram_users = self._image.cluster_id, self._image.scram_users
         else:
             self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
+            if arguments.first_start:
+                from quorate.kafka.config import first_start, variables
+
+                first = first_start.read(arguments.first_start)
+                self.cluster_id, self.scram_users = first.cluster_id, first.scram_users
+                self._image = variables.ImageSettings(
+                    self.settings, arguments.file, first.cluster_id, first.scram_users, os.environ, first.topics
+                )
 
     def build(self, settings: list[Setting], ignored: IgnoredSettings) -> ServerConfig:
         """Return the configuration with these settings. Raises UsageError."""

@@ -64,7 +64,11 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
     Raises:
         ConfigError: A setting is unknown, invalid or refused. The message names its flag, or its file and line.
     """
-    settings = from_arguments(argv)
+    return build(from_arguments(argv), argv, interfaces)
+
+
+def build(settings: Settings, argv: Sequence[str], interfaces: sockaddr.Interfaces) -> AgentConfig:
+    """Like ``load``, for settings that have been read."""
     apply_policies(settings)
     _warn_of_readable_secrets(settings)
     addresses = Addresses(settings, interfaces)

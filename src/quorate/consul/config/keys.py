@@ -221,3 +221,11 @@ _REFUSED: Final = {
 
 KEYS: Final = {**_CARRIED_OUT, **_WARNED, **_REFUSED}
 """By dotted path, such as ``ports.http``."""
+
+# The keys that reach beyond the agent. ``compose`` confines them to the member's folder.
+FILES: Final = frozenset(key for key in _CARRIED_OUT if key.endswith(("ca_file", "ca_path", "cert_file", "key_file")))
+OUTPUTS: Final = ("data_dir", "pid_file", "log_file", "enable_syslog")
+PROGRAM_SWITCHES: Final = ("enable_script_checks", "enable_local_script_checks")
+DEFINITIONS: Final = ("services", "checks", "watches")
+PROGRAM_FIELDS: Final = ("args", "scriptargs", "script", "handler")
+"""The fields of ``DEFINITIONS`` that name a program, in lower case and without underscores."""

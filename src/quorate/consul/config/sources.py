@@ -182,15 +182,15 @@ def _leaves(block: Value) -> Iterator[Value]:
             yield from _leaves(child.typed(BLOCK))
 
 
-def from_arguments(argv: Sequence[str]) -> Settings:
-    """Read the flags of ``consul agent`` and the files that they name. Raises ConfigError."""
+def from_arguments(argv: Sequence[str], settings: Settings | None = None) -> Settings:
+    """Read the flags of ``consul agent`` and the files that they name, into any ``settings``. Raises ConfigError."""
     booleans = {"dev", *(name for name, key in flags.SETTINGS.items() if KEYS[key].kind == BOOL)}
     known = {"dev", "config-file", "config-dir", "config-format", "hcl", *flags.SETTINGS}
     parsed_flags, rest = flags.parse(argv, known, booleans)
     if rest:
         after = f" after -{parsed_flags[-1][0]}" if parsed_flags else ""
         raise ConfigError(f"unexpected argument{after}, expected a flag (a boolean is written -flag=false)")
-    settings = Settings()
+    settings = settings or Settings()
     settings.dev = bool(dict(parsed_flags).get("dev"))
     values = [_flag_value(name, value) for name, value in parsed_flags if name in flags.SETTINGS]
     # The items of lists come before those of the files, and all other flags override the files.

@@ -2,7 +2,8 @@
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, Setting
@@ -55,10 +56,21 @@ _JAAS_PROPERTY = "java.security.auth.login.config"
 _SOURCE = "the defaults of Bitnami's image"
 
 
-def is_used(environ: Mapping[str, str]) -> bool:
+class ImageFiles(NamedTuple):
+    """The access to a container's files. ``read`` raises ConfigError."""
+
+    is_file: Callable[[str], bool]
+    read: Callable[[str], str]
+
+
+LOCAL_FILES = ImageFiles(os.path.isfile, properties.read)
+"""The files of a process that runs inside the container."""
+
+
+def is_used(environ: Mapping[str, str], files: ImageFiles) -> bool:
     """Return whether the variables or a mounted ``server.properties`` were written for Bitnami's image."""
     has_variables = any(name.startswith(PREFIX) or _OWN.fullmatch(name) for name in environ)
-    return has_variables or bool(Variables({}, IgnoredSettings()).mounted_file)
+    return has_variables or bool(Variables({}, IgnoredSettings(), files).mounted_file)
 
 
 class Variables:
@@ -72,7 +84,8 @@ class Variables:
         mounted_file: The path of a ``server.properties`` that replaces the variables, or an empty string.
     """
 
-    def __init__(self, environ: Mapping[str, str], ignored: IgnoredSettings) -> None:
+    def __init__(self, environ: Mapping[str, str], ignored: IgnoredSettings, files: ImageFiles) -> None:
+        self._files = files
         self._ignored = ignored
         self._handled = set(_HARMLESS)
         values = dict(environ)
@@ -84,7 +97,9 @@ class Variables:
             if is_file or name in _ALIASES:
                 del values[name]
                 if value:
-                    target, text = (plain, _read(value, name).rstrip("\n")) if is_file else (_ALIASES[name], value)
+                    target, text = (
+                        (plain, _read(files, value, name).rstrip("\n")) if is_file else (_ALIASES[name], value)
+                    )
                     if values.get(target) and values[target] != text:
                         self._report(target, f"{name} has priority")
                     values[target] = text
@@ -100,7 +115,7 @@ class Variables:
 
     def _find(self, name: str) -> str:
         """Return the path of a mounted file, or an empty string."""
-        return next(filter(os.path.isfile, (f"{folder}/{name}" for folder in (self._mounted_dir, CONFIG_DIR))), "")
+        return next(filter(self._files.is_file, (f"{folder}/{name}" for folder in (self._mounted_dir, CONFIG_DIR))), "")
 
     def _get(self, variable: str, default: str = "") -> str:
         self._handled.add(variable)
@@ -200,7 +215,9 @@ class Variables:
                 yield Setting("ssl.keystore.location", self._certificate("kafka.keystore.jks"), variable)
             else:
                 for key, name in (("key", "kafka.keystore.key"), ("certificate.chain", "kafka.keystore.pem")):
-                    yield Setting(f"ssl.keystore.{key}", _read(self._certificate(name), variable), variable)
+                    yield Setting(
+                        f"ssl.keystore.{key}", _read(self._files, self._certificate(name), variable), variable
+                    )
         if found.keys().isdisjoint(("ssl.truststore.location", "ssl.truststore.certificates")):
             path = self._get("KAFKA_TLS_TRUSTSTORE_FILE") or self._certificate(f"kafka.truststore.{kind.lower()}")
             yield Setting("ssl.truststore.location", path, "KAFKA_TLS_TRUSTSTORE_FILE")
@@ -293,8 +310,8 @@ def _quoted(value: str) -> str:
     return '"' + re.sub(r'(["\\])', r"\\\1", value) + '"'
 
 
-def _read(path: str, variable: str) -> str:
+def _read(files: ImageFiles, path: str, variable: str) -> str:
     try:
-        return properties.read(path)
+        return files.read(path)
     except ConfigError as error:
         raise ConfigError(str(error), variable) from None

@@ -152,6 +152,11 @@ SUPPORTED_SETTINGS = frozenset(
 )
 """The settings that have an effect. Any other one causes a warning unless it has its default value."""
 
+FOLDER_SETTINGS = ("log.dir", "log.dirs", "metadata.log.dir", "cordoned.log.dirs")
+FILE_SETTINGS = ("ssl.keystore.location", "ssl.truststore.location")
+URL_SETTINGS = ("sasl.oauthbearer.jwks.endpoint.url",)
+"""The settings that can name a path, the last two also after a listener's prefix. ``compose`` confines them."""
+
 NO_EFFECT = {
     "a node runs one event loop, without thread pools or queues between them": (
         "*.threads",

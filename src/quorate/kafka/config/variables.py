@@ -15,7 +15,7 @@ from typing import NamedTuple
 from quorate.common import mounts, properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import bitnami, script_variables, zookeeper_mode
+from quorate.kafka.config import bitnami, script_variables, security, supported, zookeeper_mode
 from quorate.kafka.config.listeners import ADVERTISED, BOOTSTRAP_SERVERS, CONTROLLER_NAMES, LISTENERS, VOTERS
 from quorate.kafka.config.server import InitialTopic, ScramUser
 
@@ -54,6 +54,17 @@ _SECRET_FILES = {
     "KAFKA_SSL_TRUSTSTORE_CREDENTIALS": "ssl.truststore.password",
 }
 """The variables that name a file in ``SECRETS_DIR``. The setting is the file's path, or for a password its content."""
+_PUBLISHERS = ("bitnami", "confluent", "apache", "wurstmeister", "debezium")
+_READERS = {"KAFKA_CREATE_TOPICS": "wurstmeister", "CREATE_TOPICS": "debezium", r"KAFKA_CFG_\w+": "bitnami"}
+"""The variables that only one of the original images reads."""
+_BITNAMI_ALIASES = (
+    r"(advertised\.)?listeners|listener\.security\.protocol\.map|inter\.broker\.listener\.name|(broker|node)\.id"
+    r"|process\.roles|controller\.quorum\.voters|(auto\.create\.topics|delete\.topic)\.enable|message\.max\.bytes"
+    r"|log\.(dirs|flush\.interval\.\w+|retention\.(bytes|hours)|segment\.bytes)|socket\.(\w+\.buffer|request\.max)\.bytes"
+    r"|num\.(partitions|(io|network|recovery)\.threads.*)|(default|offsets\.topic)\.replication\.factor"
+    r"|transaction\.state\.log\.(min\.isr|replication\.factor)|zookeeper\.connect(ion\.timeout\.ms)?"
+)
+"""The only settings that Bitnami's image also takes from a variable without ``CFG_``."""
 _CLUSTER_KEYS = ("process.roles", zookeeper_mode.CONNECT, VOTERS, BOOTSTRAP_SERVERS)
 """The settings that place a node in a cluster."""
 _ONE_REPLICA = {
@@ -83,45 +94,69 @@ class ImageSettings(NamedTuple):
     scram_users: list[ScramUser]
     environ: Mapping[str, str]
     initial_topics: Sequence[InitialTopic]
-    formats_node: bool
-    formats_rest: bool
+    formats_node: bool = True
+    formats_rest: bool = False
 
 
 def read(
-    environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings, *, image_name: str = ""
+    environ: Mapping[str, str],
+    overrides: list[Setting],
+    ignored: IgnoredSettings,
+    *,
+    image_name: str = "",
+    files: bitnami.ImageFiles = bitnami.LOCAL_FILES,
 ) -> ImageSettings:
     """Return the settings from the mounted file, the variables and ``overrides``, with the images' defaults.
 
-    If they say nothing about roles and controllers, the node is a cluster of its own. Without ``image_name``, the
-    variables show for which image they were written. Raises ConfigError.
+    If they say nothing about roles and controllers, the node is a cluster of its own. Unless ``image_name`` names
+    a known publisher, the variables show for which image they were written. Raises ConfigError.
     """
+    publisher = next((name for name in _PUBLISHERS if name in image_name), "")
+    if publisher:
+        environ = _read_by(publisher, environ, ignored)
     environ = script_variables.translate(environ, ignored)
     topics = script_variables.initial_topics(environ, ignored)
-    is_bitnami = "bitnami" in image_name if image_name else bitnami.is_used(environ)
-    image = bitnami.Variables(environ, ignored) if is_bitnami else None
+    is_bitnami = publisher == "bitnami" if publisher else bitnami.is_used(environ, files)
+    image = bitnami.Variables(environ, ignored, files) if is_bitnami else None
     formats = image is None or image.formats()
     # A file for another image may contain a stray Bitnami variable.
     formats_rest = formats and image is not None and "KAFKA_PROCESS_ROLES" not in environ
     if image is None:
-        cluster_id, from_env = environ.get("CLUSTER_ID", ""), from_variables(environ, ignored)
+        cluster_id, from_env = environ.get("CLUSTER_ID", ""), from_variables(environ, ignored, files)
     else:
-        cluster_id, from_env = image.cluster_id(), from_variables(image.others, ignored)
+        cluster_id, from_env = image.cluster_id(), from_variables(image.others, ignored, files)
         environ = {**environ, **image.others}
     if image is not None and image.mounted_file:
         # In Bitnami's image, a mounted file replaces the variables and the image's defaults.
         file = image.mounted_file
-        found = _by_key(*_from_file(file), *overrides)
+        found = _by_key(*from_properties(files.read(file), file), *overrides)
         _report_replaced(from_env, found, file, ignored)
         users = _apply_bitnami(image, found)
     else:
         # In the other images, the variables override a mounted file.
-        file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
+        file = MOUNTED_FILE if files.is_file(MOUNTED_FILE) else SOURCE
         _derive_listeners(from_env, environ)
-        from_file = [] if file == SOURCE else _from_file(file)
+        from_file = [] if file == SOURCE else from_properties(files.read(file), file)
         found = _by_key(*from_file, *from_env.values(), *overrides)
-        users = _add_image_defaults(found, file, environ, image, ignored)
-    ignored.warnings += _missed_volumes(found)
+        users = _add_image_defaults(found, file, environ, image, ignored, files)
+    if files is bitnami.LOCAL_FILES:
+        ignored.warnings += _missed_volumes(found)
     return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics, formats, formats_rest)
+
+
+def _read_by(publisher: str, environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, str]:
+    """Return the variables without those that only other images read. Compose files often have some."""
+    found = {}
+    for name, value in environ.items():
+        key = name.removeprefix(_PREFIX).lower().replace("_", ".")
+        is_read = all(reader == publisher for pattern, reader in _READERS.items() if re.fullmatch(pattern, name))
+        if publisher == "bitnami" and (key in supported.SUPPORTED_SETTINGS or key in security.AUTHORIZER_SETTINGS):
+            is_read = bool(re.fullmatch(_BITNAMI_ALIASES, key))
+        if is_read:
+            found[name] = value
+        else:
+            ignored.add(Setting(name, "", SOURCE), "has no effect, because this image does not read it")
+    return found
 
 
 def _by_key(*settings: Setting) -> dict[str, Setting]:
@@ -156,12 +191,13 @@ def _add_image_defaults(
     environ: Mapping[str, str],
     image: bitnami.Variables | None,
     ignored: IgnoredSettings,
+    files: bitnami.ImageFiles,
 ) -> list[ScramUser]:
     """Add the roles, replication factors and log directory that ``found`` lacks. Return the SCRAM users to create."""
     has_zookeeper = zookeeper_mode.is_used(found)
     is_single = file == SOURCE and found.keys().isdisjoint(_CLUSTER_KEYS)
     if file == SOURCE:
-        _report_unread_files(ignored, refuse_mounted=is_single or has_zookeeper)
+        _report_unread_files(ignored, files, refuse_mounted=is_single or has_zookeeper)
     if is_single:
         _add_single_node(found)
     elif has_zookeeper:
@@ -179,11 +215,11 @@ def _add_image_defaults(
     return users
 
 
-def _report_unread_files(ignored: IgnoredSettings, *, refuse_mounted: bool) -> None:
+def _report_unread_files(ignored: IgnoredSettings, files: bitnami.ImageFiles, *, refuse_mounted: bool) -> None:
     """Warn about each of ``UNREAD_FILES`` that exists. With ``refuse_mounted``, a mounted one raises ConfigError."""
     message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
-    for path in filter(os.path.isfile, UNREAD_FILES):
-        if refuse_mounted and _is_mounted(path):
+    for path in filter(files.is_file, UNREAD_FILES):
+        if refuse_mounted and (files is not bitnami.LOCAL_FILES or _is_mounted(path)):
             raise ConfigError(message, path)
         ignored.warnings.append(f"{path} {message}")
 
@@ -206,11 +242,9 @@ def _missed_volumes(found: Mapping[str, Setting]) -> list[str]:
     return mounts.missed_volumes(folders, (bitnami.DATA_DIR, *LOG_DIRS), _read_bytes, os.path.exists)
 
 
-def _from_file(path: str) -> list[Setting]:
-    return from_properties(properties.read(path), path)
-
-
-def from_variables(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, Setting]:
+def from_variables(
+    environ: Mapping[str, str], ignored: IgnoredSettings, files: bitnami.ImageFiles = bitnami.LOCAL_FILES
+) -> dict[str, Setting]:
     """Return the settings that the ``KAFKA_*`` variables name, by key, without any defaults. Raises ConfigError."""
     found: dict[str, Setting] = {}
     for variable, value in sorted(environ.items()):
@@ -226,9 +260,9 @@ def from_variables(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict
     for variable, key in _SECRET_FILES.items():
         if environ.get(variable):
             path = os.path.join(SECRETS_DIR, environ[variable])
-            if not os.path.isfile(path):
+            if not files.is_file(path):
                 raise ConfigError(f"there is no such file in {SECRETS_DIR}", variable)
-            value = path if key.endswith(".location") else properties.unescape(properties.read(path), variable)
+            value = path if key.endswith(".location") else properties.unescape(files.read(path), variable)
             if key in found and found[key].value != value:
                 ignored.add(found[key], f"has no effect, because {variable} has priority")
             found[key] = Setting(key, value, variable)

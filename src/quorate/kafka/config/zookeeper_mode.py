@@ -102,6 +102,10 @@ class ZooKeeperSettings:
         self._replace_old_addresses(ignored)
         self._found.setdefault(ZOOKEEPER_ERRORS, self.connect._replace(key=ZOOKEEPER_ERRORS, value="true"))
 
+    def broker_settings(self) -> dict[str, Setting]:
+        """Return the settings that also apply in KRaft mode, without an id and without controllers."""
+        return dict(self._found)
+
     def kraft_settings(self, node_id: int) -> list[Setting]:
         """Return the settings of a node that is the only broker and the only controller."""
         default = ",".join(f"{each}:{each}" for each in PROTOCOLS)

@@ -136,6 +136,27 @@ zset-max-listpack-value zset-max-ziplist-entries zset-max-ziplist-value
 _ACCEPTED = frozenset(_DATA_SERVER_DIRECTIVES.split())
 KNOWN = frozenset(("bind", "dir", "include", "sentinel", "user", *_SUPPORTED, *_SUPPORTED_TLS, *_ACCEPTED))
 """The directives of Redis up to 8.8 and Valkey up to 9.1."""
+FILES = frozenset(name for name in KNOWN if name.startswith("tls-") and name.endswith(("-file", "-dir"))) | {"aclfile"}
+"""The directives that name a file or folder to read, besides ``include``."""
+OUTPUTS = frozenset((
+    "dir", "dbfilename", "appendfilename", "appenddirname", "logfile", "pidfile", "req-res-logfile", "unixsocket",
+    "cluster-config-file", "syslog-enabled", "sentinel state-config-file",
+))  # fmt: skip
+"""The directives that name a place to write."""
+PROGRAMS = frozenset(("loadmodule", "sentinel notification-script", "sentinel client-reconfig-script"))
+"""The directives that name code to run."""
+PROGRAM_SWITCHES = {
+    "enable-debug-command": "no",
+    "enable-module-command": "no",
+    "enable-protected-configs": "no",
+    "lua-enable-deprecated-api": "no",
+    "lua-enable-insecure-api": "no",
+    "sentinel deny-scripts-reconfig": "yes",
+}
+"""The safe value of each directive that lets clients run code or write files.
+
+``compose`` passes on the other ``KNOWN`` directives as they are. So a new one must be sorted into these tables.
+"""
 NO_EFFECT = {
     "unixsocket": "only TCP ports are served",
     "bind-source-addr": "the operating system chooses the source address",

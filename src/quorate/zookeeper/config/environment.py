@@ -217,8 +217,6 @@ def parse(
     read: Callable[[str], bytes],
     exists: Callable[[str], bool],
     strict: bool = False,
-    *,
-    image_name: str = "",
 ) -> MemberConfig:
     """Return the configuration that the variables describe. Without any, it is a standalone server on port 2181.
 
@@ -230,10 +228,29 @@ def parse(
         read: Returns the contents of a file.
         exists: Returns whether a path exists.
         strict: Whether a variable or key without effect is an error.
-        image_name: The image for which the variables were written, if it is known.
 
     Raises:
         ConfigError: A variable or a file is invalid.
+    """
+    ignored = IgnoredSettings(strict)
+    file, settings, my_id = read_settings(environ, read, exists, ignored)
+    config = parser.from_settings(settings, file, read, exists, ignored, my_id)
+    if environ.get("ZOO_CONF_DIR"):
+        usual = [folder for each in (_OFFICIAL, _BITNAMI, _CONFLUENT) for folder in each.folders]
+        config.warnings += mounts.missed_volumes((config.data_dir, config.data_log_dir), usual, read, exists)
+    return config
+
+
+def read_settings(
+    environ: Mapping[str, str],
+    read: Callable[[str], bytes],
+    exists: Callable[[str], bool],
+    ignored: IgnoredSettings,
+    image_name: str = "",
+) -> tuple[str, list[Setting], Setting]:
+    """Return the origin of the settings, the settings and the member's id, for :func:`parse`. Raises ConfigError.
+
+    ``image_name`` is the image for which the variables were written, if it is known.
     """
     variables = _Variables(environ)
     image = _image(variables.values, image_name)
@@ -242,7 +259,6 @@ def parse(
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
     if path := variables.get("JVMFLAGS_FILE"):
         variables.values["JVMFLAGS"] = read(path).decode("latin-1")
-    ignored = IgnoredSettings(strict)
     mounted = _mounted_file(image, variables, read, exists)
     if mounted:
         file = mounted
@@ -266,18 +282,7 @@ def parse(
             if unsafe and not (name == "ZOO_SERVERS" and has_servers):
                 raise ConfigError(f"is refused, because ignoring it would be unsafe: {reason}", name)
             ignored.add(Setting(name, value, _SOURCE), f"has no effect: {reason}")
-    config = parser.from_settings(settings, file, read, exists, ignored, my_id)
-    if variables.get("ZOO_CONF_DIR"):
-        usual = [folder for each in (_OFFICIAL, _BITNAMI, _CONFLUENT) for folder in each.folders]
-        config.warnings += mounts.missed_volumes((config.data_dir, config.data_log_dir), usual, read, exists)
-    return config
-
-
-def written(environ: Mapping[str, str], image_name: str) -> tuple[dict[str, str], set[str]]:
-    """Return the keys of zoo.cfg that the variables set, without the image's defaults, and the variables read."""
-    variables = _Variables(environ)
-    found = _last(_generated(image := _image(variables.values, image_name), variables, ()))
-    return {each.key: each.value for each in found if each.source != _SOURCE}, {image.my_id, *variables.known}
+    return file, settings, my_id
 
 
 def _mounted_file(

@@ -868,3 +868,6 @@ KEYS = frozenset(
     [*UNSUPPORTED, *_SUPPORTED, *sasl.KEYS, *[key for kind in _TLS for key in (*kind.supported, *kind.unsupported)]]
 )
 """All keys that Apache knows, except the families such as ``server.N``."""
+FOLDER_KEYS = ("dataDir", "dataLogDir")
+FILE_KEYS = re.compile(rf"ssl\..*\.(location|passwordPath)|dynamicConfigFile|{re.escape(sasl.FILE)}")
+"""The keys that name a path. ``compose`` confines them to the member's folder."""

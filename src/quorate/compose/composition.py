@@ -1,0 +1,253 @@
+"""The containers of compose files, as a producer of members."""
+
+import itertools
+import os
+import re
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from quorate.cluster.data_dir import unavailable_reason
+from quorate.cluster.description import Site
+from quorate.cluster.member import Member
+from quorate.compose import images
+from quorate.compose.container import Build, Container, build_of
+from quorate.compose.document import MALFORMED, Definition, Document
+from quorate.compose.files import Permission, Project, project_folder
+from quorate.compose.network import Network, Replica
+from quorate.compose.server import Home, NotAServerError, Server, Stage, trial_stage
+from quorate.compose.shell import Shell
+from quorate.compose.shell_syntax import UnsupportedError
+from quorate.errors import ConfigError, UsageError
+from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE, allocate_addresses
+
+_MALFORMED: Final = "its keys or its command have an unexpected form; check them with `docker compose config`"
+
+
+class Composition:
+    """A ``cluster.description.Producer``.
+
+    Addresses and folders are known only in the supervisor. So the constructor makes all members once as a trial, and a
+    file is refused before anything has started.
+
+    Attributes:
+        services: The services of the members.
+        report: The lines that tell the user what is started, what is not, and what differs from Docker.
+    """
+
+    def __init__(
+        self,
+        paths: Sequence[Path],
+        permissions: Collection[Permission] = (),
+        skipped: Collection[str] = (),
+        replaced: Collection[str] = (),
+    ) -> None:
+        """Read the files.
+
+        Args:
+            paths: The compose files. Later ones override earlier ones.
+            permissions: What the files may do besides what is known to be safe.
+            skipped: The services of the files to leave out.
+            replaced: Quorate's services, such as ``kafka``, whose members come from another producer.
+
+        Raises:
+            UsageError: A file is invalid, or has a server that cannot run as it is written.
+        """
+        paths = [path.absolute() for path in paths]
+        self._project = Project([project_folder(path) for path in paths], permissions)
+        self._document = Document(paths, self._project, dict(os.environ))
+        self._replaced = replaced
+        self._left_out: dict[str, str] = {}
+        if unknown := set(skipped) - self._document.services.keys():
+            raise UsageError(f"--compose-skip {min(unknown)}: expected one of {', '.join(self._document.services)}")
+        self._replicas = list(self._active_replicas(skipped))
+        servers = self._servers([f"127.1.0.{number + 2}" for number in range(len(self._replicas))])
+        with trial_stage() as trial:
+            members = self._members(servers, trial)
+        self.services = list(dict.fromkeys(member.service for member in members))
+        self.report = list(self._report(servers, members))
+        if not members and not replaced:
+            reasons = "".join(f"; {line}" for line in self.report)
+            message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul or PostgreSQL{reasons}"
+            raise ConfigError(message, str(paths[0]), 1)
+
+    def members(self, site: Site) -> list[Member]:
+        """Return one member for each container. Raises UsageError."""
+        description = site.description
+        servers = self._servers(allocate_addresses(len(self._replicas), os.path.abspath(description.data_dir)))
+        stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards)
+        members = self._members(servers, stage)
+        for server, member in zip(servers, members, strict=True):
+            for host, port in _listening(member):
+                if reason := unavailable_reason(port, host):
+                    way_out = "stop its user, or change the port in a second --compose file"
+                    raise server.container.place.error(f"{member.container}: port {port}: {reason}; {way_out}")
+        return members
+
+    def _active_replicas(self, skipped: Collection[str]) -> Iterator[Replica]:
+        for name, definition in self._document.services.items():
+            keys = definition.keys
+            if name in skipped:
+                self._left_out[name] = "--compose-skip"
+                continue
+            with _refusing(definition):
+                count = int(keys.get("scale") or (keys.get("deploy") or {}).get("replicas") or 1)
+                if count > CONTAINERS_MAX:
+                    raise ConfigError(f"expected at most {CONTAINERS_MAX} replicas")
+                if keys.get("profiles") and self._document.profiles.isdisjoint(["*", *keys["profiles"]]):
+                    self._left_out[name] = f"it needs COMPOSE_PROFILES={keys['profiles'][0]}"
+                elif count < 1:
+                    self._left_out[name] = "it has no replicas"
+                else:
+                    yield from (Replica(definition, number, count) for number in range(1, count + 1))
+
+    def _servers(self, addresses: Sequence[str]) -> list[Server]:
+        network = Network(self._document.name, self._replicas, addresses)
+        for replica in self._replicas:
+            with _refusing(replica.definition):
+                network.add_names(replica)
+        servers = []
+        for replica in self._replicas:
+            try:
+                servers.append(self._server(replica, network))
+            except NotAServerError as reason:
+                self._left_out[replica.definition.name] = str(reason)
+        return servers
+
+    def _server(self, replica: Replica, network: Network) -> Server:
+        definition = replica.definition
+        with _refusing(definition):
+            try:
+                build = build_of(definition, self._project)
+            except ConfigError as error:
+                # This is usually an application, whose Dockerfile does not matter.
+                raise NotAServerError(error.reason) from None
+            image = images.find(build.image)
+            if image is None:
+                raise NotAServerError(build.image or "it names no image")
+            if definition.errors:
+                raise definition.errors[0]
+            view = network.view(replica)
+        container = Container(replica.name, definition.name.place, build.image, view, self._project)
+        container.notices += [image.notice] if image.notice else []
+        container.notices += [f"the variable {name} is not set, so it is empty" for name in definition.unset]
+        with _refusing(definition, container):
+            container.files.working_dir = image.server.WORKING_DIR
+            _build(container, build)
+            container.configure(definition.keys, self._document.shared_files)
+            server = _start(container, image.server)
+        if server.service in self._replaced:
+            raise NotAServerError(f"the options provide {server.service}")
+        return server
+
+    def _members(self, servers: Sequence[Server], stage: Stage) -> list[Member]:
+        definitions = {replica.name: replica.definition for replica in self._replicas}
+        for server in servers:
+            with _refusing(definitions[server.container.name], server.container):
+                server.meet(servers)
+        members: list[Member] = []
+        owners: dict[tuple[str, int], str] = {}
+        for server in servers:
+            with _refusing(definitions[server.container.name], server.container):
+                member = server.member(Home(server, _number(server, members), stage))
+                for address in _listening(member):
+                    if owners.setdefault(address, member.container) != member.container:
+                        raise ConfigError(f"{owners[address]} has the port {address[1]} too")
+            members.append(member)
+        return members
+
+    def _report(self, servers: Sequence[Server], members: Sequence[Member]) -> Iterator[str]:
+        notices: dict[str, list[str]] = {}
+        for server, member in zip(servers, members, strict=True):
+            published = server.container.network.published
+            opened = [str(port) for port in published if (MACHINE, port) in _listening(member)]
+            closed = [str(port) for port in published if str(port) not in opened]
+            yield f"starting {member.container} as {member.name}" + (f" on port {', '.join(opened)}" if opened else "")
+            if closed:
+                server.container.notices.append(f"nothing listens on port {', '.join(closed)}")
+            for notice in dict.fromkeys(server.container.notices):
+                notices.setdefault(notice.removeprefix("the environment: "), []).append(member.container)
+        for name, reason in self._left_out.items():
+            yield f"not starting {name} ({reason})"
+        for notice, names in notices.items():
+            yield f"warning: {', '.join(names)}: {notice}"
+
+
+@contextmanager
+def _refusing(definition: Definition, container: Container | None = None) -> Iterator[None]:
+    """Give any error about a service its file, its line and a way out."""
+    try:
+        yield
+    except ConfigError as error:
+        place, message = definition.name.place, error.reason
+        if container is not None:
+            place, message = container.locate(error)
+        elif error.file and error.line:
+            place = place._replace(file=error.file, line=error.line)
+    except UsageError as error:
+        place, message = definition.name.place, str(error)
+    except MALFORMED as error:
+        place, message = definition.name.place, f"{_MALFORMED} ({error})"
+    else:
+        return
+    unset = f" (not set: {', '.join(sorted(set(definition.unset)))})" if definition.unset else ""
+    name = definition.name
+    raise place.error(f"{name}: {message}{unset}. To run without this service, pass --compose-skip {name}")
+
+
+def _build(container: Container, build: Build) -> None:
+    for instruction in build.instructions:
+        if instruction.keyword != "RUN":
+            container.build(instruction, build.context, build.arguments)
+            continue
+        place, folder = instruction.text.place, container.files.working_dir
+        try:
+            Shell(container.files, {**build.arguments, **container.environment}, {}, "", place).run(instruction.words)
+        except UnsupportedError as what:
+            raise place.error(f"RUN uses {what}, which Quorate does not evaluate; COPY its result instead") from None
+        container.files.working_dir = folder
+
+
+def _start(container: Container, kind: type[Server]) -> Server:
+    """Return the server that a container's command starts. Raises NotAServerError for a client or an init job."""
+    words, place = container.entrypoint + container.command, container.command_place
+    if not container.entrypoint and words and " " in words[0]:
+        words = words[0].split() + words[1:]
+    if not words or re.match(r"-|.*\.conf$", words[0]):
+        words = ["docker-entrypoint.sh", *words]
+    starts = f"{kind.STARTS}|(docker-)?entrypoint"
+    shell = Shell(container.files, container.environment, container.network.hosts, f"{starts}|{kind.TOOLS}", place)
+    try:
+        shell.run(words)
+    except UnsupportedError as what:
+        # A server must not be missing silently, but an init job may do anything.
+        if container.network.published or re.search(kind.SIGNATURE, shell.text):
+            way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
+            raise place.error(f"its script uses {what}, which Quorate does not evaluate; {way_out}") from None
+        raise NotAServerError("it runs a script or a client") from None
+    calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
+    if not calls:
+        raise NotAServerError("it runs a script or a client")
+    if len(calls) > 1:
+        raise place.error(f"its script starts {len(calls)} servers; give each one its own service")
+    tools = [call for call in shell.calls if re.fullmatch(kind.TOOLS, call.program)]
+    for call in shell.calls:
+        if call not in calls + tools:
+            container.notices.append(f"`{' '.join([call.program, *call.arguments[:2]])}` in its script is not run")
+    container.environment = calls[0].environment
+    return kind(container, calls[0], tools)
+
+
+def _number(server: Server, members: Sequence[Member]) -> int:
+    """Return the server's id, or else a number that no server of its service has or wants."""
+    taken = {member.number for member in members if member.service == server.service}
+    if server.id is not None and server.id not in taken:
+        return server.id
+    wanted = {each.id for each in server.servers if each.service == server.service}
+    return next(number for number in itertools.count(1) if number not in taken | wanted)
+
+
+def _listening(member: Member) -> Iterator[tuple[str, int]]:
+    for port in set(member.ports.values()):
+        yield from member.network.listening(port) if member.network else [(MACHINE, port)]

@@ -1,0 +1,182 @@
+"""One container of a compose file: its image, variables, command, files and published ports."""
+
+import json
+import posixpath
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from quorate.compose.document import Definition
+from quorate.compose.files import Files, Mount, Permission, Project
+from quorate.compose.text import Interpolation, Place, Text, parse_env_file
+from quorate.errors import ConfigError
+from quorate.runtime.net.container import MACHINE, ContainerNetwork
+
+
+class Instruction(NamedTuple):
+    """One instruction of a Dockerfile, such as ``COPY``."""
+
+    keyword: str
+    text: Text
+
+    @property
+    def words(self) -> list[str]:
+        """The command of ``RUN``, ``CMD`` or ``ENTRYPOINT``, from either of its forms."""
+        is_json = re.match(r'\[\s*["\]]', self.text)
+        words = json.loads(self.text) if is_json else ["sh", "-c", self.text]
+        return [Text(word, self.text.place) for word in words]
+
+
+_SHARED_FOLDERS: Final = {"configs": "/", "secrets": "/run/secrets"}
+
+
+class Container:
+    """The state from which an image's rules produce a member.
+
+    Attributes:
+        place: The line with the name of its service.
+        notices: One sentence for each difference from what Docker would do.
+    """
+
+    def __init__(self, name: str, place: Place, image: str, network: ContainerNetwork, project: Project) -> None:
+        self.name = name
+        self.place = place
+        self.image = image
+        self.network = network
+        self.project = project
+        self.files = Files(project)
+        self.environment: dict[str, str] = {"HOSTNAME": network.hostname}
+        self.entrypoint: list[str] = []
+        self.command: list[str] = []
+        self.notices: list[str] = []
+
+    def place_of(self, text: object) -> Place:
+        """Return the line of a value from the compose file, or else that of the service."""
+        return text.place if isinstance(text, Text) else self.place
+
+    @property
+    def command_place(self) -> Place:
+        return self.place_of(next(iter(self.command + self.entrypoint), None))
+
+    def published(self, port: int) -> int:
+        """Return this machine's port for one of the container's, or 0."""
+        ports = [outside for host, outside in self.network.listening(port) if host == MACHINE]
+        return ports[0] if ports else 0
+
+    def endpoint(self, port: int) -> str:
+        """Return the address at which clients on this machine reach one of the container's ports."""
+        return f"{MACHINE}:{self.published(port)}" if self.published(port) else f"{self.network.address}:{port}"
+
+    def require(self, permission: Permission, what: str, place: Place) -> None:
+        """Raise ConfigError unless the user has given the permission. ``what`` says why it is needed."""
+        if permission not in self.project.permissions:
+            raise place.error(f"{what}; {permission.hint}")
+
+    def locate(self, error: ConfigError) -> tuple[Place, str]:
+        """Return the line to edit and the message, for an error that names a variable, an option or any file."""
+        source = error.file or ""
+        if source in self.environment:
+            return self.place_of(self.environment[source]), str(error)
+        if source.startswith("-"):
+            return self.command_place, str(error)
+        if source.startswith("/") and self.files.is_file(source):
+            return self.files.place(source, error.line), error.reason
+        if error.line is not None:
+            return Place(source, error.line), error.reason
+        return self.place, str(error)
+
+    def build(self, instruction: Instruction, context: Path, arguments: Mapping[str, str]) -> None:
+        """Apply an instruction of a Dockerfile other than ``RUN``. The others concern only Docker."""
+        keyword, place = instruction.keyword, instruction.text.place
+        text = Interpolation({**arguments, **self.environment}).apply(instruction.text)
+        if keyword == "CMD":
+            self.command = instruction.words
+        elif keyword == "ENTRYPOINT":
+            self.entrypoint = instruction.words
+        elif keyword == "WORKDIR":
+            self.files.working_dir = self.files.absolute(text)
+        elif keyword == "ENV":
+            first, *rest = shlex.split(text)
+            for word in [first, *rest] if "=" in first else [f"{first}={' '.join(rest)}"]:
+                name, _, value = word.partition("=")
+                self.environment[name] = Text(value, place)
+        elif keyword in ("COPY", "ADD"):
+            if "--from" in text or "://" in text:
+                self.notices.append(f"{place.file}:{place.line}: files from outside the project are not copied")
+                return
+            words = json.loads(text) if text.startswith("[") else shlex.split(text)
+            *patterns, target = [word for word in words if not word.startswith("--")]
+            for pattern in patterns:
+                relative = pattern.lstrip("/")
+                for source in sorted(context.glob(relative)) if "*" in pattern else [context / relative]:
+                    self.files.copy_into(target, source.name, Mount(source, place))
+
+    def configure(self, keys: Mapping[str, Any], shared_files: Mapping[tuple[str, str], Mount]) -> None:
+        """Apply the keys of the service, which override the image. Raises ConfigError."""
+        for path, place, required, variables in keys.get("env_file") or ():
+            if required or path.exists():
+                self.environment |= parse_env_file(self.project.read_text(path, place), str(path), variables)
+        for name, value in (keys.get("environment") or {}).items():
+            if isinstance(value, str):
+                self.environment[name] = value
+        if keys.get("entrypoint") is not None:
+            self.entrypoint, self.command = list(keys["entrypoint"]), []
+        if keys.get("command") is not None:
+            self.command = list(keys["command"])
+        self.files.working_dir = self.files.absolute(keys.get("working_dir") or ".")
+        for target, mount in (keys.get("volumes") or {}).items():
+            if mount is not None:
+                self.files.mount(target, mount)
+        for section, folder in _SHARED_FOLDERS.items():
+            for entry in keys.get(section) or ():
+                options = {"source": entry} if isinstance(entry, str) else entry
+                target = posixpath.join(folder, options.get("target") or options["source"])
+                self.files.mount(target, shared_files[section, options["source"]])
+        for key in ("volumes_from", "post_start"):
+            if keys.get(key):
+                self.notices.append(f"`{key}` has no effect")
+
+
+class Build(NamedTuple):
+    """The image from which a service starts, and the instructions that its Dockerfile adds in its last stage."""
+
+    image: str
+    instructions: list[Instruction]
+    context: Path = Path()
+    arguments: Mapping[str, str] = {}
+
+
+def build_of(definition: Definition, project: Project) -> Build:
+    """Read a service's ``image`` or ``build``. Raises ConfigError."""
+    options = definition.keys.get("build")
+    if not options:
+        return Build(definition.keys.get("image") or "", [])
+    context, place = options["context"]
+    path = context / options.get("dockerfile", "Dockerfile")
+    inline = options.get("dockerfile_inline")
+    start = inline.place if inline else Place(str(path), 0)
+    arguments = {name: value for name, value in options["args"].items() if value is not None}
+    build = Build("", [])
+    stages: dict[str, Build] = {}
+    for instruction in _instructions(inline or project.read_text(path, place), start):
+        text = Interpolation(arguments).apply(instruction.text)
+        if instruction.keyword == "ARG":
+            name, _, default = text.partition("=")
+            arguments.setdefault(name, default.strip("\"'"))
+        elif instruction.keyword == "FROM":
+            words = [word for word in text.split() if not word.startswith("--")]
+            base = stages.get(words[0], Build(words[0], []))
+            build = stages[words[-1]] = Build(base.image, list(base.instructions), context, arguments)
+        else:
+            build.instructions.append(instruction)
+    return stages.get(options.get("target"), build)
+
+
+def _instructions(content: str, start: Place) -> Iterator[Instruction]:
+    content = content.replace("\r\n", "\n")
+    continuation = r"\\[ \t]*\n(?:[ \t]*(?:#.*)?\n)*"
+    for match in re.finditer(rf"(?m)^[ \t]*(\w+)[ \t]+((?:{continuation}|.)*)", content):
+        line = (start.line or 0) + content.count("\n", 0, match.start()) + 1
+        yield Instruction(match[1].upper(), Text(re.sub(continuation, "", match[2]).strip(), Place(start.file, line)))

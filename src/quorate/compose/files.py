@@ -1,0 +1,143 @@
+"""A container's files, and the boundary around the project from which they come.
+
+A path in a compose file never reaches a server as it is. It is looked up here, among the mounts and the files that the
+container's script has written, and the server gets a copy. So nothing writes to the project, a mount that no server
+reads costs nothing, and ``Project.check`` sees every file that is read, after its symbolic links are resolved.
+"""
+
+import os
+import posixpath
+import re
+from collections.abc import Collection
+from enum import StrEnum
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+from quorate.compose.text import Place
+from quorate.errors import ConfigError
+
+_MAX_BYTES: Final = 256 << 20
+
+
+class Permission(StrEnum):
+    """The values of ``--compose-allow``: what a file may do only if the user trusts it."""
+
+    FILES = "files"
+    """Read files outside the project."""
+    PROGRAMS = "programs"
+    """Use settings and SQL that can run programs on this machine, or that are not known to be safe."""
+
+    @property
+    def hint(self) -> str:
+        return f"if you trust the file, pass --compose-allow {self}"
+
+
+class Project(NamedTuple):
+    """The folders from which compose files may read, and what else the user allows."""
+
+    folders: Collection[Path]
+    permissions: Collection[Permission] = ()
+
+    def check(self, path: Path, place: Place) -> None:
+        """Raise ConfigError if the line at ``place`` may not read ``path``."""
+        real = Path(os.path.realpath(path))
+        if Permission.FILES not in self.permissions and not any(map(real.is_relative_to, self.folders)):
+            raise place.error(f"{real} is outside the project; {Permission.FILES.hint}")
+
+    def read(self, path: Path, place: Place) -> bytes:
+        """Return the content of a file that the line at ``place`` names. Raises ConfigError."""
+        self.check(path, place)
+        try:
+            if path.stat().st_size > _MAX_BYTES or not path.is_file():
+                raise place.error(f"{path} cannot be read, expected a regular file of at most {_MAX_BYTES >> 20} MiB")
+            return path.read_bytes()
+        except OSError as error:
+            raise place.error(f"{path} cannot be read: {error.strerror}") from None
+
+    def read_text(self, path: Path, place: Place) -> str:
+        return self.read(path, place).decode("utf-8-sig", "replace")
+
+
+def project_folder(file: Path) -> Path:
+    """Return a compose file's repository. Without one, return the working directory above it, or its own folder."""
+    own = file.parent.resolve()
+    # The home directory is no project, even if it is a repository.
+    candidates = [folder for folder in (own, *own.parents) if not Path.home().resolve().is_relative_to(folder)]
+    for folder in candidates:
+        if (folder / ".git").exists():
+            return folder
+    return Path.cwd() if Path.cwd() in candidates else own
+
+
+class Mount(NamedTuple):
+    """The origin of a path: a file or folder of this machine, a file's content, or None for a deleted file."""
+
+    source: Path | bytes | None
+    place: Place
+
+
+class Files:
+    """The files of one container, without those of its image. Relative paths start at ``working_dir``."""
+
+    def __init__(self, project: Project) -> None:
+        self.working_dir = "/"
+        self._project = project
+        self._mounts: dict[str, Mount] = {}
+
+    def absolute(self, path: str) -> str:
+        """Return a path with one leading slash and no ``..``, so that it stays below any root."""
+        return "/" + posixpath.normpath(posixpath.join(self.working_dir, path)).lstrip("/")
+
+    def mount(self, path: str, mount: Mount) -> None:
+        self._mounts[self.absolute(path)] = mount
+
+    def copy_into(self, target: str, name: str, mount: Mount) -> None:
+        """Do as ``cp`` and ``COPY`` do with a file ``name``.
+
+        The image's folders are unknown, so the file appears both as ``target`` and inside of it.
+        """
+        is_folder = isinstance(mount.source, Path) and os.path.isdir(mount.source)
+        if is_folder or not target.endswith(("/", ".", ".d")):
+            self.mount(target, mount)
+        if not is_folder and not re.search(r"\.\w\w+$", target):
+            self.mount(posixpath.join(target, name), mount)
+
+    def find(self, path: str) -> Mount:
+        """Return the origin of a path, by the innermost mount that contains it."""
+        wanted = PurePosixPath(self.absolute(path))
+        for target in (wanted, *wanted.parents):
+            mount = self._mounts.get(str(target))
+            if mount is not None and target == wanted:
+                return mount
+            if mount is not None and isinstance(mount.source, Path):
+                return Mount(mount.source / wanted.relative_to(target), mount.place)
+        return Mount(None, Place(path))
+
+    def is_file(self, path: str) -> bool:
+        source = self.find(path).source
+        return os.path.isfile(source) if isinstance(source, Path) else source is not None
+
+    def children(self, path: str) -> list[str]:
+        """Return the sorted paths of the files directly in a folder. Raises ConfigError."""
+        folder = self.absolute(path)
+        found = {target for target in self._mounts if posixpath.dirname(target) == folder}
+        source, place = self.find(folder)
+        if isinstance(source, Path) and os.path.isdir(source):
+            self._project.check(source, place)
+            found.update(posixpath.join(folder, each.name) for each in source.glob("*"))
+        return sorted(filter(self.is_file, found))
+
+    def read(self, path: str) -> bytes:
+        """Return a file's content. Raises ConfigError."""
+        source, place = self.find(path)
+        if source is None:
+            raise ConfigError(f"{path} is not in the container; mount it from the project")
+        return source if isinstance(source, bytes) else self._project.read(source, place)
+
+    def read_text(self, path: str) -> str:
+        return self.read(path).decode("utf-8-sig", "replace")
+
+    def place(self, path: str, line: int | None) -> Place:
+        """Return the place at which the user can edit a line of a file."""
+        source, place = self.find(path)
+        return Place(os.path.normpath(source), line) if isinstance(source, Path) else place

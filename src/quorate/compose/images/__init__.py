@@ -1,0 +1,44 @@
+"""The table of images.
+
+The variables of Kafka's and ZooKeeper's images are not interpreted here. Their rules are in ``kafka.config.variables``
+and ``zookeeper.config.environment``, with which the servers also start inside Quorate's own images.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+from quorate.compose.images.consul import Consul
+from quorate.compose.images.kafka import Kafka
+from quorate.compose.images.postgres import Postgres
+from quorate.compose.images.redis import Redis
+from quorate.compose.images.redpanda import Redpanda
+from quorate.compose.images.zookeeper import ZooKeeper
+from quorate.compose.server import Server
+
+
+class Image(NamedTuple):
+    """A family of images. ``names`` matches the last part of a name, so any registry and mirror may precede it."""
+
+    names: str
+    server: type[Server]
+    notice: str = ""
+
+
+IMAGES: Final = (
+    Image(r"kafka(-native|-kraft)?|cp-(enterprise-)?kafka|cp-server|confluent-local", Kafka),
+    Image(r"redpanda", Redpanda, "a Kafka broker replaces Redpanda, without its schema registry and HTTP APIs"),
+    Image(r"(cp-)?zookeeper", ZooKeeper),
+    Image(r"(redis|valkey)(-sentinel)?", Redis),
+    Image(r"redis-stack(-server)?", Redis, "the installed Redis runs, without the modules of Redis Stack"),
+    Image(r"consul", Consul),
+    Image(r"postgres(ql)?", Postgres),
+    Image(r"postgis|pgvector|timescaledb(-ha)?", Postgres, "the installed PostgreSQL runs, with its own extensions"),
+)
+
+
+def find(name: str) -> Image | None:
+    """Return the entry for an image such as ``docker.io/bitnami/kafka:3.9``."""
+    last = re.split("[:@]", name.rpartition("/")[2])[0]
+    # Registries without nested names put the publisher in front.
+    last = re.sub(r"^(quorate|bitnami|confluentinc|apache|library)-", "", last)
+    return next((image for image in IMAGES if re.fullmatch(image.names, last)), None)

@@ -1,0 +1,152 @@
+"""Consul's images: HashiCorp's and Bitnami's. All sources of an agent's settings are merged into one file."""
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_interface
+from typing import Any, Final
+
+from quorate.cluster import launcher
+from quorate.cluster.member import Member
+from quorate.compose.container import Container
+from quorate.compose.files import Permission
+from quorate.compose.server import Home, Server
+from quorate.compose.shell import Call
+from quorate.consul import hcl
+from quorate.consul.config import builder, keys, sockaddr, sources
+from quorate.consul.config.sources import Value
+
+_CONFIG_DIRS: Final = ("/consul/config", "/opt/bitnami/consul/conf")
+_BITNAMI_FLAGS: Final = {
+    "CONSUL_DATACENTER": "datacenter",
+    "CONSUL_DNS_PORT_NUMBER": "dns-port",
+    "CONSUL_DOMAIN": "domain",
+    "CONSUL_GOSSIP_ENCRYPTION_KEY": "encrypt",
+    "CONSUL_HTTP_PORT_NUMBER": "http-port",
+    "CONSUL_NODE_NAME": "node",
+    "CONSUL_RETRY_JOIN": "retry-join",
+    "CONSUL_RETRY_JOIN_ADDRESS": "retry-join",
+}
+_OWN_ADDRESSES: Final = re.compile(r"(bind|client|advertise)_addr\w*|serf_[lw]an|addresses\..*")
+"""The keys that choose among a container's interfaces and sockets. A member has one address."""
+
+
+class Consul(Server):
+    """An agent. Without a command, the official image runs ``agent -dev``."""
+
+    STARTS = "consul|agent|run"
+    SIGNATURE = r"\bagent -"
+    service = "consul"
+
+    def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
+        super().__init__(container, start, tools)
+        flags = [str(word) for word in start.arguments if word not in ("agent", "")]
+        if not flags and "agent" not in [start.program, *start.arguments]:
+            flags = list(_bitnami_flags(container.environment)) if "bitnami" in container.image else ["-dev"]
+        self._settings = _Settings(container)
+        for folder in _CONFIG_DIRS:
+            self._settings.add_path(folder, "")
+        self._settings.add_text(container.environment.get("CONSUL_LOCAL_CONFIG", ""), "CONSUL_LOCAL_CONFIG", True)
+        sources.from_arguments(flags, self._settings)
+
+    @classmethod
+    def is_start(cls, call: Call) -> bool:
+        return call.program != "consul" or call.arguments[:1] in ([], ["agent"]) or call.arguments[0].startswith("-")
+
+    def member(self, home: Home) -> Member:
+        settings, network = self._settings, self.container.network
+        self._confine(home)
+        if not settings.find("node_name"):
+            self._put("node_name", network.hostname)
+        if not settings.dev:
+            self._put("data_dir", home.path("data"))
+        self._put("bind_addr", network.address)
+        self._put("client_addr", network.address)
+        own = sockaddr.Interface("eth0", ip_interface(f"{network.address}/24"), default=True, bridged=True)
+        config = builder.build(settings, (), lambda: [own])
+        self.container.notices += config.warnings
+        if config.server and not home.stage.safeguards:
+            self._put("eureka.safeguards", False)
+        file = home.write("consul.json", json.dumps(_nested(settings.values), indent=2))
+        listeners = {"http": config.http_addresses, "https": config.https_addresses, "dns": config.dns_addresses}
+        ports = {name: addresses[0][1] for name, addresses in listeners.items() if addresses}
+        ports |= {"serf_lan": config.serf_lan_port} | ({"server": config.server_port} if config.server else {})
+        command = launcher.quorate("consul", "agent", *(["-dev"] if settings.dev else []), "-config-file", file)
+        token = settings.get("acl.tokens.initial_management", "acl.tokens.master", "acl_master_token")
+        member = home.member(command, ports, ports.get("http") or ports.get("https", 0))
+        return member._replace(credentials={"token": token} if token else {})
+
+    def _put(self, key: str, value: object) -> None:
+        self._settings.values[key] = Value(key, value, "the image")
+
+    def _confine(self, home: Home) -> None:
+        """Keep the agent's addresses, files and programs inside the member."""
+        container, values = self.container, self._settings.values
+        may_run = Permission.PROGRAMS in container.project.permissions
+        for key, value in list(values.items()):
+            if key in keys.OUTPUTS or _OWN_ADDRESSES.fullmatch(key):
+                del values[key]
+            elif key in keys.FILES and value.value:
+                values[key] = value._replace(value=home.copy(value.value))
+            elif key in keys.PROGRAM_SWITCHES and value.value and not may_run:
+                del values[key]
+                container.notices.append(f"{key} is off, because scripts would run here; {Permission.PROGRAMS.hint}")
+            elif key in keys.DEFINITIONS and _names_program(_plain(value)):
+                place, _ = container.locate(value.error(""))
+                container.require(Permission.PROGRAMS, f"one of the {key} would run a program on this machine", place)
+
+
+class _Settings(sources.Settings):
+    """Settings whose files are those of a container."""
+
+    def __init__(self, container: Container) -> None:
+        super().__init__()
+        self._files = container.files
+        self._seen: set[str] = set()
+
+    def add_path(self, path: str, file_format: str) -> None:
+        is_file = self._files.is_file(path) or path.endswith((".json", ".hcl"))
+        for file in self._files.children(path) or ([self._files.absolute(path)] if is_file else []):
+            chosen = file_format or file.rpartition(".")[2]
+            if chosen in ("json", "hcl") and file not in self._seen:
+                self._seen.add(file)
+                self.add_text(self._files.read_text(file), file, chosen == "json")
+
+
+def _bitnami_flags(variables: Mapping[str, str]) -> Iterator[str]:
+    if variables.get("CONSUL_AGENT_MODE", "server") == "server":
+        yield "-server"
+        yield f"-bootstrap-expect={variables.get('CONSUL_BOOTSTRAP_EXPECT') or 1}"
+    for name, flag in _BITNAMI_FLAGS.items():
+        if variables.get(name):
+            yield f"-{flag}={variables[name]}"
+
+
+def _plain(value: Value) -> Any:
+    """Return a value with the types of JSON."""
+    content = value.children() if isinstance(value.value, hcl.Block) else value.value
+    if isinstance(content, dict):
+        return {name: _plain(item) for name, item in content.items()}
+    if isinstance(content, list):
+        return [_plain(item if isinstance(item, Value) else value._replace(value=item)) for item in content]
+    return content
+
+
+def _names_program(value: Any) -> bool:
+    if isinstance(value, dict):
+        own = any(item and name.lower().replace("_", "") in keys.PROGRAM_FIELDS for name, item in value.items())
+        return own or _names_program(list(value.values()))
+    return isinstance(value, list) and any(map(_names_program, value))
+
+
+def _nested(values: Mapping[str, Value]) -> dict[str, Any]:
+    """Return the keys that have an effect, in the structure of a configuration file."""
+    root: dict[str, Any] = {}
+    for key, value in values.items():
+        if not keys.KEYS[key].reason:
+            *blocks, name = key.split(".")
+            block = root
+            for each in blocks:
+                block = block.setdefault(each, {})
+            block[name] = _plain(value)
+    return root

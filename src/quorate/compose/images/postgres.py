@@ -1,0 +1,178 @@
+"""PostgreSQL's images: the official one and Bitnami's. The server is the installed one, on one port of 127.0.0.1."""
+
+import gzip
+import posixpath
+import re
+import zlib
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorate.cluster.member import Member
+from quorate.cluster.services import postgres
+from quorate.compose.container import Container
+from quorate.compose.files import Permission
+from quorate.compose.images.postgres_init import ADMIN, RestrictedInit, identifier
+from quorate.compose.server import Home, NotAServerError, Server, is_on
+from quorate.compose.shell import Call, Shell
+from quorate.compose.shell_syntax import UnsupportedError
+from quorate.compose.text import Place
+from quorate.errors import ConfigError
+
+_INIT_FOLDER: Final = "/docker-entrypoint-initdb.d"
+_SHORT_OPTIONS: Final = {"-p": "port", "-N": "max_connections", "-B": "shared_buffers", "-h": "listen_addresses"}
+_LINE: Final = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'((?:''|[^'])*)'|([^\s#]*))")
+_OWN: Final = re.compile(
+    rf"{postgres.SERVICE.managed}|log_(destination|directory|filename|file_mode)|lc_\w+|dynamic_shared_memory_type"
+)
+"""The settings that depend on the machine, and are left out."""
+_PLAIN_NAME: Final = re.compile(r"\w[\w.@ -]*")
+
+
+class _Script(NamedTuple):
+    """SQL for psql, and the file in the container from which it comes."""
+
+    text: str
+    database: str
+    path: str
+
+
+class Postgres(Server):
+    """A server with its first user, its database, its settings and its init files."""
+
+    STARTS = "postgres|run"
+    SIGNATURE = r"entrypoint\.sh|\bpostgres -[cD]"
+    service = "postgres"
+
+    def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
+        super().__init__(container, start, tools)
+        if self._variable("REPLICATION_MODE") == "slave":
+            raise NotAServerError("a standby of PostgreSQL")
+        self._user = _plain(self._variable("USER", "USERNAME") or postgres.USER)
+        self._database = _plain(self._variable("DB", "DATABASE") or self._user)
+        self._password = self._variable("PASSWORD")
+        allows_empty = is_on(container.environment.get("ALLOW_EMPTY_PASSWORD", "")) and not self._password
+        self._trusts = self._variable("HOST_AUTH_METHOD") == "trust" or allows_empty
+        if not self._password and not self._trusts:
+            if not re.search(r":(9|1[012])\.\d", container.image):  # These images still start without either.
+                raise ConfigError("expected POSTGRES_PASSWORD, or POSTGRES_HOST_AUTH_METHOD=trust, as the image does")
+            self._trusts = True
+        if self._variable("INITDB_ARGS"):
+            container.notices.append("POSTGRES_INITDB_ARGS has no effect; the encoding is UTF8, and the locale is C")
+        self._settings: dict[str, tuple[str, Place]] = {}
+        if level := "logical" if "debezium" in container.image else self._variable("WAL_LEVEL"):
+            self._settings["wal_level"] = level, container.place
+        options = dict(self._options(start.arguments + self._variable("EXTRA_FLAGS").split()))
+        if path := options.get("config_file"):
+            for number, line in enumerate(container.files.read_text(path).splitlines(), 1):
+                if match := _LINE.match(line):
+                    value = match[3] or (match[2] or "").replace("''", "'")
+                    self._settings[match[1].lower()] = value, container.files.place(path, number)
+        self._settings |= {name: (value, container.command_place) for name, value in options.items()}
+
+    def _variable(self, *names: str) -> str:
+        """Return the first of some variables that is set, directly or through a file."""
+        variables = self.container.environment
+        for prefix in ("POSTGRESQL", "POSTGRES") if "bitnami" in self.container.image else ("POSTGRES",):
+            for name in names if "bitnami" in self.container.image else names[:1]:
+                if path := variables.get(f"{prefix}_{name}_FILE"):
+                    return self.container.files.read_text(path).rstrip("\n")
+                if value := variables.get(f"{prefix}_{name}"):
+                    return str(value)
+        return ""
+
+    def _options(self, arguments: list[str]) -> Iterator[tuple[str, str]]:
+        words = iter(arguments)
+        for word in words:
+            option, value = word[:2], word[2:].strip() or next(words, "")
+            if option in ("-c", "--"):
+                name, _, value = value.partition("=")
+                yield name.lower().replace("-", "_"), value
+            elif option in _SHORT_OPTIONS:
+                yield _SHORT_OPTIONS[option], value
+            else:
+                raise self.container.command_place.error(f"the option {word} is not read, expected -c NAME=VALUE")
+
+    def member(self, home: Home) -> Member:
+        container = self.container
+        default_port = container.environment.get("PGPORT") or self._variable("PORT_NUMBER") or "5432"
+        inside, _ = self._settings.get("port", (default_port, None))
+        port = container.published(int(inside)) or home.stage.free_port()
+        scripts, settings = list(self._scripts()), self._checked_settings()
+        if Permission.PROGRAMS in container.project.permissions:
+            texts = [(each.path, f'\\connect "{each.database}" \\\\ {each.text}') for each in scripts]
+            database = postgres.Database(self._user, self._password, self._database, settings)
+        else:
+            container.notices.append(f"the user {self._user} is no superuser; {Permission.PROGRAMS.hint}")
+            init = RestrictedInit(self._user, self._password, self._database)
+            texts = [(each.path, init.rewrite(*each)) for each in scripts]
+            texts.insert(0, ("roles", init.setup()))
+            database = postgres.Database(ADMIN, settings=settings)
+        files = [
+            home.write(f"root/{number}/{posixpath.basename(path).removesuffix('.gz')}", text)
+            for number, (path, text) in enumerate(texts)
+        ]
+        database = database._replace(init_files=files)
+        member = postgres.member(home.number, home.folder, port, database, home.stage.temporary)
+        method = "trust" if self._trusts else "md5"  # With md5, a password that is stored for SCRAM uses SCRAM.
+        rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
+        return member._replace(
+            files={**member.files, postgres.HBA: rules},
+            prepare=home.restore,
+            credentials={"user": self._user, "password": self._password, "database": self._database},
+            container=container.name,
+        )
+
+    def _checked_settings(self) -> dict[str, str]:
+        found = {}
+        for name, (value, place) in self._settings.items():
+            if name.startswith("ssl") and value not in ("off", "false", ""):
+                raise place.error(f"{name}: PostgreSQL's TLS is not supported; remove it in a second --compose file")
+            if name in ("hba_file", "ident_file"):
+                self.container.notices.append(f"{name} has no effect")
+            if not _OWN.fullmatch(name) and not name.startswith("ssl"):
+                if not postgres.is_safe(name, value):
+                    self.container.require(Permission.PROGRAMS, f"the setting {name} is not known to be safe", place)
+                found[name] = value
+        return found
+
+    def _scripts(self) -> Iterator[_Script]:
+        files = self.container.files
+        for path in files.children(_INIT_FOLDER):
+            if path.endswith(".sql"):
+                yield _Script(files.read_text(path), self._database, path)
+            elif path.endswith(".sql.gz"):
+                try:
+                    yield _Script(gzip.decompress(files.read(path)).decode(), self._database, path)
+                except (OSError, EOFError, zlib.error) as error:
+                    raise ConfigError(f"it cannot be unpacked: {error}", path, 1) from None
+            elif path.endswith(".sh"):
+                yield from self._shell_script(path)
+            elif path.endswith((".sql.xz", ".sql.zst")):
+                raise ConfigError("this compression is not read, expected .sql or .sql.gz", path, 1)
+
+    def _shell_script(self, path: str) -> Iterator[_Script]:
+        """Yield the SQL that a script would give to psql and createdb."""
+        container = self.container
+        variables = {**container.environment, "POSTGRES_USER": self._user, "POSTGRES_DB": self._database}
+        shell = Shell(container.files, variables, {}, "psql|createdb", container.files.place(path, 1))
+        try:
+            shell.run([path])
+        except UnsupportedError as what:
+            raise ConfigError(f"it uses {what}, which Quorate does not evaluate; use a .sql file", path, 1) from None
+        for call in shell.calls:
+            operands = call.operands("-U", "--username", "-v", "--set", "-c", "--command", "-f", "--file", "-O", "-h")
+            default = self._user if self._user == self._database else postgres.DATABASE
+            database = _plain(next(iter(call.values("-d", "--dbname") + operands), default))
+            if call.program == "createdb":
+                yield _Script(f"create database {identifier(database)}", postgres.DATABASE, path)
+                continue
+            scripts = [_Script(text, database, path) for text in call.values("-c", "--command")]
+            for file in map(container.files.absolute, call.values("-f", "--file")):
+                scripts.append(_Script(container.files.read_text(file), database, file))
+            yield from scripts or [_Script(call.input, database, path)]
+
+
+def _plain(name: str) -> str:
+    if not _PLAIN_NAME.fullmatch(name):
+        raise ConfigError(f"invalid name {name!r} of a user or a database, expected letters, digits and _.@-")
+    return name

@@ -1,0 +1,194 @@
+"""The images of Redis and Valkey: the official ones and Bitnami's, as data servers or as sentinels.
+
+A data server is the installed program. It listens only on a unix socket, behind the proxy that holds the container's
+ports. It knows nothing of the container's network, so it gets its master's address in place of the name. Sentinels do
+too, because they pass that address on to clients on this machine.
+"""
+
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorate.cluster import launcher
+from quorate.cluster.member import Member
+from quorate.cluster.services import redis
+from quorate.compose.container import Container
+from quorate.compose.files import Permission
+from quorate.compose.images import bitnami_redis
+from quorate.compose.server import Home, NotAServerError, Server
+from quorate.compose.shell import Call
+from quorate.compose.text import Place
+from quorate.errors import ConfigError
+from quorate.runtime.net.container import MACHINE
+from quorate.sentinel.config import directives
+from quorate.sentinel.config import file as sentinel_file
+from quorate.sentinel.protocol import split_args
+
+_MANAGED: Final = re.compile(
+    r"bind(-source-addr)?|protected-mode|daemonize|supervised|unixsocket\w+|rdma-.*|(replica|slave)-announce-(ip|port)"
+    r"|sentinel (announce-(ip|port|hostnames)|known-\w+|myid)|locale-collate|set-proc-title|oom-score-adj.*"
+)
+"""The directives about the process and its addresses, which are the member's own."""
+_SOCKET: Final = "redis.sock"
+_MAX_INCLUDES: Final = 10
+
+
+class _Directive(NamedTuple):
+    """One line. ``name`` is in lower case, and includes the word after ``sentinel``."""
+
+    name: str
+    values: list[str]
+    place: Place
+
+
+class Redis(Server):
+    """A data server or a sentinel, with the directives of its variables, files and options, in that order."""
+
+    SIGNATURE = r"(redis|valkey)-(server|sentinel)"
+    STARTS = f"{SIGNATURE}|redis-stack-server|run"
+    WORKING_DIR = "/data"
+
+    def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
+        super().__init__(container, start, tools)
+        arguments = [word for word in start.arguments if word != "--sentinel"]
+        is_sentinel = arguments != start.arguments or "-sentinel" in f"{start.program} {container.image}"
+        self.service = "sentinel" if is_sentinel else "redis"
+        self._lines: list[_Directive] = []
+        if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
+            for words in bitnami_redis.directives(container, is_sentinel):
+                self._add(words, container.place_of(words[-1]))
+            arguments += shlex.split(container.environment.get("REDIS_EXTRA_FLAGS", ""))
+        for image, variable in (("valkey", "VALKEY_EXTRA_FLAGS"), ("redis-stack", "REDIS_ARGS")):
+            if image in container.image:
+                arguments += shlex.split(container.environment.get(variable, ""))
+        for words in _command_line(arguments):
+            self._add(words, container.command_place)
+        if self._get("cluster-enabled").lower() == "yes":
+            raise NotAServerError("Redis Cluster")
+        self._port = int(self._get("port", "26379" if is_sentinel else "6379"))
+        self._tls_port = int(self._get("tls-port", "0"))
+        if not self._port and not self._tls_port:
+            raise NotAServerError("it listens only on a unix socket")
+
+    def _add(self, words: list[str], place: Place, depth: int = 0) -> None:
+        length = 2 if words[0].lower() == "sentinel" else 1
+        name = " ".join(words[:length]).lower()
+        if not re.fullmatch(r"(sentinel )?[\w.-]+", name):
+            raise place.error("expected the name of a directive")
+        if name != "include":
+            self._lines.append(_Directive(name, words[length:], place))
+            return
+        files, path = self.container.files, words[1]
+        if depth > _MAX_INCLUDES or not files.is_file(path):
+            raise place.error(f"{path} is not in the container, or includes itself; mount it from the project")
+        for number, line in enumerate(files.read_text(path).splitlines(), 1):
+            if line.strip() and not line.strip().startswith("#"):
+                self._add(split_args.words(line), files.place(path, number), depth + 1)
+
+    def _get(self, name: str, default: str = "") -> str:
+        return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
+
+    def member(self, home: Home) -> Member:
+        self._lines = [self._moved(each, home) for each in self._lines if self._is_passed_on(each)]
+        own = {"dir": home.folder, "protected-mode": "no"}
+        member = self._sentinel(home, own) if self.service == "sentinel" else self._data_server(home, own)
+        return member._replace(credentials=self._credentials())
+
+    def _is_passed_on(self, line: _Directive) -> bool:
+        """Return whether the server gets a directive. Raises ConfigError for one that needs a permission."""
+        container, name = self.container, line.name
+        if name in directives.OUTPUTS or _MANAGED.fullmatch(name):
+            return False
+        if name in directives.PROGRAMS:
+            container.require(Permission.PROGRAMS, f"{name} would run code on this machine", line.place)
+        elif name.split()[0] not in directives.KNOWN and name != "rename-command":
+            container.require(Permission.PROGRAMS, f"the directive {name} is not known to be safe", line.place)
+        elif name in directives.PROGRAM_SWITCHES and Permission.PROGRAMS not in container.project.permissions:
+            if line.values != [directives.PROGRAM_SWITCHES[name]]:
+                container.notices.append(f"{name} keeps its safe default; {Permission.PROGRAMS.hint}")
+            return False
+        return True
+
+    def _moved(self, line: _Directive, home: Home) -> _Directive:
+        """Return a directive with this machine's paths and addresses."""
+        name, values = line.name, list(line.values)
+        if name in directives.FILES or name in directives.PROGRAMS:
+            position = 1 if name.startswith("sentinel ") else 0
+            values[position] = values[position] and home.copy(values[position])
+        elif name in ("replicaof", "slaveof") and values != ["no", "one"]:
+            values = self._master(values, line.place)
+        elif name == "sentinel monitor":
+            values[1:-1] = self._master(values[1:-1], line.place)
+        return line._replace(values=values)
+
+    def _master(self, written: list[str], place: Place) -> list[str]:
+        """Return the address and the port of a data server. A host outside the network stands for this machine."""
+        if len(written) != 2 or not written[1].isdecimal():
+            raise place.error(f"expected the master's host and port, found {' '.join(written)!r}")
+        network = self.container.network
+        address = network.address_of(written[0])
+        wanted = (address if network.contains(address) else MACHINE, int(written[1]))
+        for each in self.servers:
+            if isinstance(each, Redis) and each.service == "redis":
+                for port in (each._port, each._tls_port):
+                    if wanted in each.container.network.listening(port):
+                        return [each.container.network.address, str(port)]
+        raise place.error(f"no Redis of this file listens at {':'.join(written)}; name the master's service and port")
+
+    def _text(self, own: dict[str, str]) -> str:
+        lines = [f"{each.name} {split_args.joined(each.values or [''])}\n" for each in self._lines]
+        return "".join(lines + [f"{name} {split_args.quoted(value)}\n" for name, value in own.items()])
+
+    def _ports(self, first: str) -> dict[str, int]:
+        return dict(zip((first, "tls"), filter(None, (self._port, self._tls_port)), strict=False))
+
+    def _sentinel(self, home: Home, own: dict[str, str]) -> Member:
+        own["bind"] = self.container.network.address
+        if not home.stage.safeguards and not self._get("sentinel safeguards"):
+            own["sentinel safeguards"] = "no"
+        file = home.write("sentinel.conf", self._text(own))
+        try:
+            masters = sentinel_file.load(file).config.masters
+        except ConfigError as error:
+            places = {number: each.place for number, each in enumerate(self._lines, 1)}
+            raise places.get(error.line or 0, self.container.place).error(error.reason) from None
+        member = home.member(launcher.quorate("sentinel", file), self._ports("client"), self._port or self._tls_port)
+        return member._replace(master_name=next(iter(masters), ""))
+
+    def _data_server(self, home: Home, own: dict[str, str]) -> Member:
+        address, port = self.container.network.address, self._port or self._tls_port
+        announced = self._tls_port if self._get("tls-replication") == "yes" else port
+        own |= {"port": "0", "unixsocket": _SOCKET}
+        own |= {"replica-announce-ip": address, "replica-announce-port": str(announced)}
+        own["repl-diskless-sync-delay"] = "0"  # The start waits for the replicas' first sync.
+        tls = []
+        if self._tls_port:
+            own["tls-port"] = "0"
+            tls = [self._get(f"tls-{name}-file") for name in ("cert", "key", "ca-cert")]
+            tls += [self._get("tls-auth-clients", "yes"), str(self._port)]
+        command = [redis.find(home.folder), home.write("redis.conf", self._text(own))]
+        proxy = redis.proxy_command(self._tls_port or port, address, home.folder, _SOCKET, *tls)
+        return home.member(command, self._ports("server"), port)._replace(proxy=proxy, polled_at=f"{address}:{port}")
+
+    def _credentials(self) -> dict[str, str]:
+        found = {"password": self._get("requirepass")}
+        for name, values, _ in self._lines:
+            if name == "user" and values[:1] == ["default"]:
+                found["password"] = next((rule[1:] for rule in values if rule.startswith(">")), found["password"])
+        if not self._port:
+            found |= {"certificate": self._get("tls-cert-file"), "key": self._get("tls-key-file")}
+            found["ca"] = self._get("tls-ca-cert-file") or found["certificate"]
+        return {name: value for name, value in found.items() if value}
+
+
+def _command_line(arguments: list[str]) -> Iterator[list[str]]:
+    """Yield the directives of the arguments: a file, and then options. An option may have its value in its own word."""
+    current = ["include"]
+    for word in [*arguments, "--"]:
+        if word.startswith("--"):
+            if current and current != ["include"]:
+                yield current
+            current = split_args.words(word[2:])
+        else:
+            current.append(word)

@@ -1,0 +1,91 @@
+"""ZooKeeper's images: the official one, Confluent's, Bitnami's, wurstmeister's and Debezium's."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.cluster import launcher
+from quorate.cluster.member import Member
+from quorate.cluster.services.table import properties_file
+from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
+from quorate.compose.container import Container
+from quorate.compose.server import Home, Server
+from quorate.compose.shell import Call
+from quorate.zookeeper.config import environment, parser
+
+_WORDS: Final = "4lw.commands.whitelist"
+
+
+class ZooKeeper(Server):
+    """A server with the settings of its image's variables, or of a mounted zoo.cfg."""
+
+    STARTS = "run|zkServer|zookeeper-server-start|start-zk|start|launch"
+    SIGNATURE = r"docker/(run|launch)|/run\.sh|start-foreground|zookeeper-server-start"
+    service = "zookeeper"
+
+    def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
+        super().__init__(container, start, tools)
+        variables, files, ignored = _variables(container), container.files, IgnoredSettings()
+        image = "" if "quorate" in container.image else container.image
+        file, settings, my_id = environment.read_settings(variables, files.read, files.is_file, ignored, image)
+        for argument in filter(files.is_file, start.arguments):
+            file = files.absolute(argument)
+            settings = parser.file_settings(files.read(file), file)
+        if not any(each.key.lower().endswith("clientport") or ";" in each.value for each in settings):
+            # The image of ZooKeeper 3.4 always writes a clientPort.
+            settings.append(my_id._replace(key="clientPort", value=variables.get("ZOO_PORT") or "2181"))
+        self._config = parser.from_settings(settings, file, files.read, files.is_file, ignored, my_id)
+        self._settings = {each.key.removeprefix(parser.PREFIX): each.value.strip() for each in settings}
+        self.id = self._config.my_id
+        container.notices += self._config.warnings
+
+    @property
+    def ensemble(self) -> set[str]:
+        """The addresses of the members of its ensemble."""
+        network = self.container.network
+        return {network.address} | {network.address_of(each.quorum.host) for each in self._config.ensemble.servers}
+
+    @property
+    def is_open(self) -> bool:
+        """Whether clients need no login."""
+        return not self._config.clients_authenticate
+
+    def member(self, home: Home) -> Member:
+        config, settings = self._config, dict(self._settings)
+        for key, value in settings.items():
+            if value and parser.FILE_KEYS.fullmatch(key):
+                settings[key] = home.copy(value.removeprefix("=").removeprefix("file:"))
+        settings |= dict.fromkeys(parser.FOLDER_KEYS, home.folder)
+        if "*" not in settings.get(_WORDS, ""):
+            settings[_WORDS] = f"{settings.get(_WORDS, 'srvr')},srvr,mntr,cons"  # `quorate status` needs these.
+        if not home.stage.safeguards:
+            settings.setdefault("quorate.safeguards", "false")
+        addresses = {
+            "client": config.client_address or config.secure_address,
+            "secure": config.secure_address,
+            "metrics": config.metrics_address,
+        }
+        if config.admin_enabled and config.admin_address[1] in self.container.network.published.values():
+            addresses["admin"] = config.admin_address
+        else:
+            settings["admin.enableServer"] = "false"  # It would keep applications from listening on *:8080.
+        ports = {name: address[1] for name, address in addresses.items() if address}
+        if config.myself and not config.standalone:
+            ports |= {"quorum": config.myself.quorum.port, "election": config.myself.election.port}
+        home.write("myid", f"{config.my_id}\n")
+        file = home.write("zoo.cfg", properties_file(settings))
+        return home.member(launcher.quorate("zookeeper", file), ports, ports["client"])
+
+    @classmethod
+    def is_start(cls, call: Call) -> bool:
+        return "status" not in call.arguments
+
+
+def _variables(container: Container) -> dict[str, str]:
+    variables = container.environment
+    if re.search(r"(wurstmeister|debezium)/", container.image):
+        # These images read none of the other images' variables.
+        variables = {name: value for name, value in variables.items() if name in JAVA_OPTIONS}
+    if re.search(r"wurstmeister/|zookeeper:3\.4", container.image):
+        variables = {"ZOO_4LW_COMMANDS_WHITELIST": "*", **variables}  # ZooKeeper 3.4 allows them by default.
+    return {"ZOO_CONF_DIR": "/conf", **variables}

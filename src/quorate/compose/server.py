@@ -1,0 +1,133 @@
+"""What all images have in common: a server that has been read from a container, and the folder of its member."""
+
+import itertools
+import os
+import shutil
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import ClassVar, Final, NamedTuple
+
+from quorate.cluster.member import Member
+from quorate.compose.container import Container
+from quorate.compose.shell import Call
+
+_ROOT: Final = "root"
+
+
+class NotAServerError(Exception):
+    """A container of a known image is left out. The argument says why."""
+
+
+class Stage(NamedTuple):
+    """The part of ``cluster.description.Site`` that containers need. A trial run has its own."""
+
+    folder: Callable[[str, int], str]
+    free_port: Callable[[], int]
+    temporary: bool = True
+    safeguards: bool = False
+
+
+@contextmanager
+def trial_stage() -> Iterator[Stage]:
+    """Yield a stage for members that are only checked, and never started."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Stage(lambda *_: tempfile.mkdtemp(dir=folder), itertools.count(1).__next__)
+
+
+class Home:
+    """A member's folder. Its subfolder ``root`` stands for ``/``, and has copies of the files that the server reads."""
+
+    def __init__(self, server: "Server", number: int, stage: Stage) -> None:
+        self.stage = stage
+        self.number = number
+        self.folder = stage.folder(server.service, number)
+        self._server = server
+        self._files = server.container.files
+        self._written: dict[Path, bytes] = {}
+        # A link that was left in the data folder must not lead a copy out of it.
+        root = Path(self.folder, _ROOT)
+        if root.is_symlink() or root.is_file():
+            root.unlink()
+        elif root.exists():
+            shutil.rmtree(root)
+
+    def path(self, name: str) -> str:
+        return os.path.join(self.folder, name)
+
+    def write(self, name: str, content: str | bytes) -> str:
+        """Write a file that only the user can read, and return its path."""
+        path = Path(self.folder, name)
+        self._written[path] = content.encode() if isinstance(content, str) else content
+        path.unlink(missing_ok=True)
+        self.restore()
+        return str(path)
+
+    def copy(self, path: str) -> str:
+        """Copy one of the container's files, or those of a folder. Return the copy's path. Raises ConfigError."""
+        for each in self._files.children(path) or [path]:
+            self.write(_ROOT + self._files.absolute(each), self._files.read(each))
+        return self.path(_ROOT + self._files.absolute(path))
+
+    def restore(self) -> str:
+        """Write the files that are missing, for example after the member has lost its disk."""
+        for path, content in self._written.items():
+            if not os.path.lexists(path):
+                path.parent.mkdir(0o700, parents=True, exist_ok=True)
+                path.touch(0o700, exist_ok=False)  # It may be a script that the user has allowed.
+                path.write_bytes(content)
+        return ""
+
+    def member(self, command: Sequence[str], ports: dict[str, int], client_port: int) -> Member:
+        """Return the member. Its variables are not the container's, some of which would make Python run code."""
+        service, container = self._server.service, self._server.container
+        return Member(
+            service,
+            self.number,
+            self.folder,
+            command,
+            prepare=self.restore,
+            ports=ports,
+            endpoints={service: container.endpoint(client_port)} if client_port else {},
+            container=container.name,
+            network=container.network,
+        )
+
+
+class Server(ABC):
+    """The rules of one family of images. The constructor and all methods raise ConfigError."""
+
+    STARTS: ClassVar[str]
+    """A pattern for the image's programs that start the server."""
+    SIGNATURE: ClassVar[str]
+    """A pattern that shows that a script starts the server, even if the script cannot be evaluated."""
+    TOOLS: ClassVar[str] = ""
+    """A pattern for its other programs that a start script may call."""
+    WORKING_DIR: ClassVar[str] = "/"
+    service: str
+    id: int | None = None
+    """The server's id, which becomes the member's number unless another member has it."""
+
+    def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
+        """Read the configuration. Raises NotAServerError too."""
+        self.container = container
+
+    @classmethod
+    def is_start(cls, call: Call) -> bool:
+        """Return whether a call of one of the programs ``STARTS`` starts the server, by its arguments."""
+        return True
+
+    def meet(self, servers: Sequence["Server"]) -> None:
+        """Learn of all servers of the file, including this one, before any member is made."""
+        self.servers = servers
+
+    @abstractmethod
+    def member(self, home: Home) -> Member:
+        """Write the server's configuration, check it, and return the member."""
+
+
+def is_on(value: str) -> bool:
+    """Return whether the value of an image's variable means yes."""
+    return value.lower() in ("yes", "true", "1", "on")
