@@ -63,5 +63,6 @@ if __name__ == "sitecustomize":
     vars(internal_errors)["GRACE"] //= 10
     servers = {"kafka", "zookeeper", "sentinel", "serve"}
     # The members inherit the bugs if the supervisor forks them.
-    for served in servers if sys.orig_argv[3:4] == ["up"] else servers & set(sys.orig_argv[3:4]):
+    subcommand = [word for word in sys.orig_argv if word != "-P"][3:4]
+    for served in servers if subcommand == ["up"] else servers & set(subcommand):
         plant(served)

@@ -185,7 +185,7 @@ class _Server:
         for name in services:
             if name == "postgres":
                 continue  # None of its processes is forked.
-            if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[0]):
+            if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
                 for module in ("runtime.net.faults", "faults.interceptor", "ensembles.trial", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")
                 if name == "kafka":

@@ -152,7 +152,7 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
         service.name,
         layout.number,
         directory,
-        [program, file] if program else launcher.quorate(*service.command, file, "--log-level", level),
+        [program, file] if program else launcher.python(*service.command, file, "--log-level", level),
         environment={_HTTP_HOSTS: http_hosts} if service.name == "consul" else {},
         prepare=partial(formatting.prepare, folder, service.name, layout.number, layout.started),
         after=_predecessors(service.name, layout),

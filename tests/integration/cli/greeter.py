@@ -52,7 +52,7 @@ def files(layout: MemberLayout) -> dict[str, str]:
 
 GREETER = Service(
     name="greeter",
-    command=(__file__, "member"),
+    command=("tests.integration.cli.greeter", "member"),
     file="port",
     files=files,
     ports={"hello": 70},

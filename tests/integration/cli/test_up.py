@@ -20,7 +20,7 @@ import redis
 import trustme
 from kazoo.client import KazooClient
 from tests.support.certificates import issue
-from tests.support.processes import free_row, wait_until
+from tests.support.processes import ROOT, free_row, wait_until
 from tests.support.up import Up
 
 from lab.simulation import protocols
@@ -168,6 +168,7 @@ def test_custom_service_needs_only_a_table_entry_and_a_process(
         authority = trustme.CA()
         authority.cert_pem.write_to_path(trusted)
         monkeypatch.setenv("GREETER_TLS", os.pathsep.join((*issue(authority, tmp_path, "greeter"), trusted)))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
     program = str(Path(__file__).with_name("greeter.py"))
     folder = str(tmp_path / "data")
     running = Up("--data-dir", folder, "--services", "greeter", program=(program,))

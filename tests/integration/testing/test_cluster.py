@@ -110,7 +110,7 @@ def test_members_are_numbered_from_1(cluster: Cluster) -> None:
     assert [member.name for member in members] == ["zookeeper/1", "zookeeper/2", "zookeeper/3"]
     assert cluster.zookeeper[1] == members[0]
     for wrong in (0, 4, -1):
-        with pytest.raises(IndexError, match=f"there is no member {wrong}, expected 1 to 3"):
+        with pytest.raises(IndexError, match=f"there is no member {wrong}, expected one of 1, 2, 3"):
             cluster.zookeeper[wrong]
 
 

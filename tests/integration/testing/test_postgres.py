@@ -171,7 +171,7 @@ def test_the_console_shows_it(postgres: PostgresService) -> None:
         Ui("--data-dir", postgres._control.describe().data_dir, "--faults") as ui,
         httpx.Client(trust_env=False, follow_redirects=True, timeout=60) as browser,
     ):
-        for url in (ui.printed, f"{ui.url}/ui/faults"):
+        for url in (ui.printed, ui.printed.replace("/?", "/ui/faults?")):
             wait_until(partial(shows, browser, url), 60, f"the member in {url}")
 
 

@@ -117,7 +117,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="consul",
-    command=("consul", "agent", "-config-file"),
+    command=("quorate", "consul", "agent", "-config-file"),
     log_levels={"warning": "warn"},
     file=_FILE,
     files=_files,

@@ -285,7 +285,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="kafka",
-    command=("kafka",),
+    command=("quorate", "kafka"),
     file=_FILE,
     files=_files,
     ports={"client": 100, "controller": 110, "metrics": 70},

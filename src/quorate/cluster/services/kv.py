@@ -119,7 +119,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="kv",
-    command=("serve",),
+    command=("quorate", "serve"),
     file=_FILE,
     files=_files,
     ports={"client": 40, "peer": 50, "http": 45},

@@ -35,6 +35,14 @@ PROGRAM_SETTINGS = {
     **{f"{name}_preload_libraries": "" for name in ("shared", "session", "local")},
 }
 """The defaults of the settings that run a program. Only ``--set`` changes them, and only for one start."""
+_SAFE_SETTINGS = re.compile(
+    r"(max|min|log|track|enable|autovacuum|vacuum|wal|checkpoint|bgwriter|default|effective|parallel|tcp|idle|commit"
+    r"|hot_standby|geqo|cpu|debug_print)(_\w+)?|\w+_(mem|buffers|timeout|cost|limit|connections)"
+    r"|(pg_stat_statements|auto_explain)\.\w+|fsync|full_page_writes|synchronous_commit|huge_pages|jit|timezone"
+    r"|datestyle|intervalstyle|search_path|client_min_messages|password_encryption|compute_query_id|cluster_name"
+)
+_PATH_SETTINGS = re.compile(r".*(file|filename|dir|directory|path|command|library|libraries)")
+_SAFE_LIBRARIES = {"pg_stat_statements", "auto_explain", "pgoutput"}
 
 _FILE = "arguments.json"
 """The settings for the server's command line, which overrides postgresql.conf and postgresql.auto.conf."""
@@ -60,6 +68,14 @@ class Database(NamedTuple):
     settings: Mapping[str, str] = {}
     init_files: Sequence[str] = ()
     """The paths of the ``.sql`` and ``.sql.gz`` files that psql runs in the new database."""
+
+
+def is_safe(name: str, value: str) -> bool:
+    """Return whether a setting is known to name neither a path nor a program, so that a compose file may have it."""
+    if name.endswith("_preload_libraries"):
+        return set(re.findall(r"[^,\s]+", value)) <= _SAFE_LIBRARIES
+    names_path = _PATH_SETTINGS.fullmatch(name) and name != "search_path"
+    return PROGRAM_SETTINGS.get(name) == value or (bool(_SAFE_SETTINGS.fullmatch(name)) and not names_path)
 
 
 def member(number: int, folder: str, port: int, database: Database, temporary: bool) -> Member:

@@ -303,7 +303,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="sentinel",
-    command=("sentinel",),
+    command=("quorate", "sentinel"),
     file=_FILE,
     files=_files,
     ports={"client": 80},

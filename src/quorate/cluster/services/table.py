@@ -168,7 +168,7 @@ class Service(NamedTuple):
     name: str
     """The name that is used for its directory, its members and ``--services``."""
     command: tuple[str, ...]
-    """The arguments of ``quorate`` that run a member in the foreground, unless ``program`` is set.
+    """The Python module and its arguments that run a member in the foreground, unless ``program`` is set.
 
     The path of ``file`` and ``--log-level`` are appended.
     """

@@ -143,7 +143,7 @@ def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
 
 SERVICE = Service(
     name="zookeeper",
-    command=("zookeeper",),
+    command=("quorate", "zookeeper"),
     file=_FILE,
     files=_files,
     ports={"client": 0, "quorum": 10, "election": 20, "admin": 30},
