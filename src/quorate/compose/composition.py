@@ -17,7 +17,7 @@ from quorate.compose.document import MALFORMED, Definition, Document
 from quorate.compose.files import Permission, Project, project_folder
 from quorate.compose.network import Network, Replica
 from quorate.compose.server import Home, NotAServerError, Server, Stage, trial_stage
-from quorate.compose.shell import Shell
+from quorate.compose.shell import Call, Shell
 from quorate.compose.shell_syntax import UnsupportedError
 from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE, allocate_addresses
@@ -108,11 +108,17 @@ class Composition:
             with _refusing(replica.definition):
                 network.add_names(replica)
         servers = []
+        jobs: list[tuple[Definition, Call]] = []
         for replica in self._replicas:
             try:
                 servers.append(self._server(replica, network))
             except NotAServerError as reason:
                 self._left_out[replica.definition.name] = str(reason)
+                jobs += [(replica.definition, call) for call in reason.calls]
+        for definition, call in jobs:
+            with _refusing(definition):
+                if any(server.accept(call) for server in servers):
+                    self._left_out[definition.name] = "the broker creates its topics; the rest of it is not run"
         return servers
 
     def _server(self, replica: Replica, network: Network) -> Server:
@@ -228,7 +234,7 @@ def _start(container: Container, kind: type[Server]) -> Server:
         raise NotAServerError("it runs a script or a client") from None
     calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
     if not calls:
-        raise NotAServerError("it runs a script or a client")
+        raise NotAServerError("it runs a script or a client", shell.calls)
     if len(calls) > 1:
         raise place.error(f"its script starts {len(calls)} servers; give each one its own service")
     tools = [call for call in shell.calls if re.fullmatch(kind.TOOLS, call.program)]

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from quorate.compose.document import Definition
-from quorate.compose.files import Files, Mount, Permission, Project
+from quorate.compose.files import Files, MissingFileError, Mount, Permission, Project
 from quorate.compose.text import Interpolation, Place, Text, parse_env_file
 from quorate.errors import ConfigError
 from quorate.runtime.net.container import MACHINE, ContainerNetwork
@@ -76,6 +76,9 @@ class Container:
 
     def locate(self, error: ConfigError) -> tuple[Place, str]:
         """Return the line to edit and the message, for an error that names a variable, an option or any file."""
+        if isinstance(error, MissingFileError):
+            texts = [*self.command, *self.entrypoint, *self.environment.values()]
+            return self.place_of(next((text for text in texts if error.path in text), None)), error.reason
         source = error.file or ""
         if source in self.environment:
             return self.place_of(self.environment[source]), str(error)

@@ -180,6 +180,8 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
     if key in ("command", "entrypoint"):
         words = [Text(word, key.place) for word in shlex.split(value)] if isinstance(value, str) else value
         value = tuple(words)  # Unlike a list, a tuple is not appended to the earlier one.
+    elif key in ("volumes", "ports") and not isinstance(value, list):
+        raise TypeError(key)
     elif key == "environment":
         value = _assignments(value, scope)
     elif key == "env_file":

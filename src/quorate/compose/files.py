@@ -69,6 +69,14 @@ def project_folder(file: Path) -> Path:
     return Path.cwd() if Path.cwd() in candidates else own
 
 
+class MissingFileError(ConfigError):
+    """A setting names a file that the container does not have."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(f"{path} is not in the container; mount it from the project")
+        self.path = path
+
+
 class Mount(NamedTuple):
     """The origin of a path: a file or folder of this machine, a file's content, or None for a deleted file."""
 
@@ -131,7 +139,7 @@ class Files:
         """Return a file's content. Raises ConfigError."""
         source, place = self.find(path)
         if source is None:
-            raise ConfigError(f"{path} is not in the container; mount it from the project")
+            raise MissingFileError(path)
         return source if isinstance(source, bytes) else self._project.read(source, place)
 
     def read_text(self, path: str) -> str:

@@ -18,7 +18,11 @@ _ROOT: Final = "root"
 
 
 class NotAServerError(Exception):
-    """A container of a known image is left out. The argument says why."""
+    """A container of a known image is left out. ``calls`` are those of an init job."""
+
+    def __init__(self, reason: str, calls: Sequence[Call] = ()) -> None:
+        super().__init__(reason)
+        self.calls = calls
 
 
 class Stage(NamedTuple):
@@ -118,6 +122,10 @@ class Server(ABC):
     def is_start(cls, call: Call) -> bool:
         """Return whether a call of one of the programs ``STARTS`` starts the server, by its arguments."""
         return True
+
+    def accept(self, call: Call) -> bool:
+        """Take over a call of an init job, if that is possible and it is meant for this server."""
+        return False
 
     def meet(self, servers: Sequence["Server"]) -> None:
         """Learn of all servers of the file, including this one, before any member is made."""

@@ -56,6 +56,7 @@ class Consul(Server):
     def member(self, home: Home) -> Member:
         settings, network = self._settings, self.container.network
         self._confine(home)
+        self._join_patiently()
         if not settings.find("node_name"):
             self._put("node_name", network.hostname)
         if not settings.dev:
@@ -78,6 +79,18 @@ class Consul(Server):
 
     def _put(self, key: str, value: object) -> None:
         self._settings.values[key] = Value(key, value, "the image")
+
+    def _join_patiently(self) -> None:
+        """Retry each join soon, because all members start at once, whatever ``depends_on`` says."""
+        settings, network = self._settings, self.container.network
+        joins = [*settings.get("start_join", default=[]), *settings.get("retry_join", default=[])]
+        known = [each for each in joins if network.address_of(each.value.partition(":")[0]).startswith("127.")]
+        is_enough = settings.dev or settings.get("bootstrap") or settings.get("bootstrap_expect") == 1
+        if joins and not known and not is_enough:
+            raise joins[0].error(f"no service has the address {joins[0].value}; name the service instead")
+        settings.values.pop("start_join", None)
+        self._put("retry_join", known)
+        self._put("retry_interval", "1s")
 
     def _confine(self, home: Home) -> None:
         """Keep the agent's addresses, files and programs inside the member."""

@@ -16,7 +16,7 @@ from quorate.compose.images.zookeeper import ZooKeeper
 from quorate.compose.network import DOCKER_HOST
 from quorate.compose.server import Server
 from quorate.compose.shell import Call
-from quorate.kafka.config import bitnami, parser, script_variables, security, variables, zookeeper_mode
+from quorate.kafka.config import bitnami, parser, script_variables, security, supported, variables, zookeeper_mode
 from quorate.kafka.config.first_start import FirstStart
 from quorate.kafka.config.server import InitialTopic, ScramUser
 
@@ -69,6 +69,10 @@ class Kafka(Broker):
             self._apply_tool(call)
         if self.get("authorizer.class.name").endswith(("auth.SimpleAclAuthorizer", "authorizer.AclAuthorizer")):
             self.put("authorizer.class.name", security.AUTHORIZER)  # This is their successor.
+        if not any(key.endswith(supported.URL_SETTINGS) for key in self.settings):
+            # Elsewhere, Quorate refuses these. As in Kafka, a test's broker accepts unsigned tokens in spite of them.
+            for key in [key for key in self.settings if "sasl.oauthbearer.expected." in key]:
+                self.ignored.add(self.settings.pop(key), "has no effect on unsigned tokens")
         self._zookeeper = None
         if zookeeper_mode.is_used(self.settings):
             self._zookeeper = zookeeper_mode.ZooKeeperSettings(self.settings, IgnoredSettings())
@@ -82,6 +86,8 @@ class Kafka(Broker):
         """Return the variables, with the answers that wurstmeister's script would get from Docker."""
         container = self.container
         found = (_CONFLUENT_LOCAL if "confluent-local" in container.image else {}) | container.environment
+        if "debezium" in container.image and not found.keys() & {"ZOOKEEPER_CONNECT", "KAFKA_ZOOKEEPER_CONNECT"}:
+            found = _debezium_kraft(found) | found
         inside = found.get("KAFKA_PORT", "")
         port = str(container.published(int(inside) if inside.isdecimal() else 9092) or inside or 9092)
         if not found.keys() & {"KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"} and "wurstmeister" in container.image:
@@ -94,6 +100,15 @@ class Kafka(Broker):
                 container.notices.append(f"{command} is not run; {output} replaces its output")
                 found = {name: value.replace(f"_{{{command}}}", output) for name, value in found.items()}
         return found
+
+    def accept(self, call: Call) -> bool:
+        servers = ",".join(call.values("--bootstrap-server", "--zookeeper"))
+        address = self.container.network.address_of(servers.partition(":")[0])
+        own = {self.container.network.address} | {each for each, _ in self._ensemble(())}
+        if call.program != "kafka-topics" or "--create" not in call.arguments or address not in own:
+            return False
+        self._apply_tool(call)
+        return True
 
     def _apply_tool(self, call: Call) -> None:
         """Take over the cluster id, the users and the topics that the start script creates."""
@@ -145,3 +160,18 @@ class Kafka(Broker):
             for key, setting in self.settings.items():
                 if key.endswith(".replication.factor") and setting.source == variables.SOURCE:
                     self.put(key, min(len(brokers), 3))
+
+
+def _debezium_kraft(found: dict[str, str]) -> dict[str, str]:
+    """Return the defaults of Debezium's image in KRaft mode."""
+    roles = found.get("NODE_ROLE", "combined").replace("combined", "broker,controller")
+    listeners = {"broker": "PLAINTEXT://:9092", "controller": "CONTROLLER://:9093"}
+    node_id = found.get("NODE_ID") or found.get("BROKER_ID") or "1"
+    return {
+        "KAFKA_NODE_ID": node_id,
+        "KAFKA_PROCESS_ROLES": roles,
+        "KAFKA_LISTENERS": ",".join(listeners[role] for role in roles.split(",")),
+        "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
+        "KAFKA_CONTROLLER_QUORUM_VOTERS": f"{node_id}@localhost:9093",
+        **{name: value for name, value in _CONFLUENT_LOCAL.items() if name.endswith(("_FACTOR", "_ISR"))},
+    }

@@ -106,7 +106,8 @@ class Postgres(Server):
             init = RestrictedInit(self._user, self._password, self._database)
             texts = [(each.path, init.rewrite(*each)) for each in scripts]
             texts.insert(0, ("roles", init.setup()))
-            database = postgres.Database(ADMIN, settings=settings)
+            hint = f". It ran without the rights of a superuser; {Permission.PROGRAMS.hint}"
+            database = postgres.Database(ADMIN, settings=settings, init_hint=hint)
         files = [
             home.write(f"root/{number}/{posixpath.basename(path).removesuffix('.gz')}", text)
             for number, (path, text) in enumerate(texts)

@@ -16,6 +16,7 @@ BUILT_IN: Final = frozenset(("ip", "digest"))
 """The schemes that are always enabled."""
 SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
 
+_KAFKA_MODULES: Final = ("security.plain.PlainLoginModule", "security.scram.ScramLoginModule")
 FILE: Final = "java.security.auth.login.config"
 ENABLED: Final = "quorum.auth.enableSasl"
 _SERVER_REQUIRES: Final = "quorum.auth.serverRequireSasl"
@@ -131,7 +132,8 @@ class _LoginParser:
         if not modules:
             self._fail(FILE, f"{self._file} has no section {section}, which {required_by} needs")
         for module in modules:
-            if module.name != jaas.DIGEST:
+            # Apache takes the users from any module's options, and files that Kafka shares often have Kafka's modules.
+            if module.name != jaas.DIGEST and not module.name.endswith(_KAFKA_MODULES):
                 self._fail(
                     FILE,
                     f"{self._file}:{module.line}: {module.name} is refused, because only DIGEST-MD5 is supported, "

@@ -1,0 +1,212 @@
+"""The members that compose files describe, and the files that are refused. No server starts."""
+
+import json
+import os
+import pickle
+import re
+import textwrap
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from quorate.cluster.description import ClusterDescription, Site
+from quorate.cluster.member import Member
+from quorate.compose import composition
+from quorate.compose.composition import Composition
+from quorate.compose.files import Permission
+from quorate.errors import ConfigError
+
+Load = Callable[..., dict[str, Member]]
+MASTER = "master: {image: redis}\n"
+POSTGRES = "a: {image: postgres, environment: [POSTGRES_PASSWORD=x], "
+
+
+@pytest.fixture
+def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
+    """Return a function from the text of the services, and further files, to the members by container."""
+    project = tmp_path / "project"
+    (project / ".git").mkdir(parents=True)
+    (tmp_path / "outside.conf").write_text("maxmemory 1mb\n")
+    (project / "link.conf").symlink_to("../outside.conf")
+    monkeypatch.delenv("COMPOSE_PROFILES", raising=False)
+    monkeypatch.setattr(composition, "unavailable_reason", lambda *_: None)  # These ports are never opened.
+
+    def members(services: str, files: dict[str, str] | None = None, *allowed: Permission) -> dict[str, Member]:
+        text = "services:\n" + textwrap.indent(textwrap.dedent(services).strip("\n"), "  ") + "\n"
+        for name, content in {"compose.yml": text, **(files or {})}.items():
+            (project / name).parent.mkdir(exist_ok=True)
+            (project / name).write_text(content)
+        producer = pickle.loads(pickle.dumps(Composition(sorted(project.glob("compose*.yml")), allowed)))
+        site = Site(ClusterDescription([producer], str(tmp_path / "data"), temporary=True))
+        try:
+            return {member.container: member for member in producer.members(site)}
+        finally:
+            os.close(site.data.lock)
+
+    return members
+
+
+def lines(member: Member, file: str = "server.properties") -> set[str]:
+    return set(Path(member.folder, file).read_text().splitlines())
+
+
+def address(member: Member) -> str:
+    assert member.network is not None
+    return member.network.address
+
+
+def test_extends_include_a_second_file_profiles_and_replicas(load: Load) -> None:
+    files = {
+        ".env": "PARTITIONS=7\n",
+        "base/kafka.yml": "services: {base: {image: mirror.example/apache/kafka:4, env_file: a.env, ports: ['1:2']}}",
+        "base/a.env": "export KAFKA_NUM_PARTITIONS=${PARTITIONS} # seven\nKAFKA_BROKER_RACK='first'\n",
+        "base/more.yml": "services: {cache: {image: redis, scale: 2, ports: ['7001-7002:6379']}}",
+        "compose2.yml": "include: [base/more.yml]\nservices:\n"
+        "  a: {environment: [KAFKA_BROKER_RACK=last], ports: !override ['9000:9092']}",
+    }
+    services = """
+        a: {extends: {file: base/kafka.yml, service: base}, environment: {KAFKA_NODE_ID: '${UNSET:-${ID:-5}}'}}
+        off: {image: redis, profiles: [debug]}
+        app: {build: ., env_file: absent.env, environment: {A: '${UNSET:?}'}}
+        client: {image: redis, command: redis-cli ping}
+    """
+    found = load(services, files)
+    assert {name: (each.name, each.address) for name, each in found.items()} == {
+        "a": ("kafka/5", "127.0.0.1:9000"),
+        "cache-1": ("redis/1", "127.0.0.1:7001"),
+        "cache-2": ("redis/2", "127.0.0.1:7002"),
+    }
+    assert {"num.partitions=7", "broker.rack=last"} <= lines(found["a"])
+
+
+def test_only_brokers_of_one_ensemble_and_chroot_are_translated_together(load: Load) -> None:
+    found = load("""
+        z1: {image: zookeeper, environment: {ZOO_SERVERS: &all 'server.1=z1:1:2;2181 server.2=z2:1:2;2181'}}
+        z2: {image: zookeeper, environment: {ZOO_MY_ID: 2, ZOO_SERVERS: *all}}
+        a: {image: wurstmeister/kafka, environment: {KAFKA_ZOOKEEPER_CONNECT: z1}}
+        b: {image: bitnami/kafka, environment: {KAFKA_CFG_ZOOKEEPER_CONNECT: z2, KAFKA_BROKER_RACK: unread}}
+        c: {image: confluentinc/cp-kafka, environment: {KAFKA_ZOOKEEPER_CONNECT: z1/other}}
+    """)
+    (voters,) = [line for line in lines(found["a"]) & lines(found["b"]) if "voters" in line]
+    assert re.findall(r"(\d+)@([\d.]+)", voters) == [("1001", address(found["a"])), ("1002", address(found["b"]))]
+    assert "broker.rack=unread" not in lines(found["b"])
+    assert "zookeeper.connect=z1/other" in lines(found["c"])
+
+
+def test_redpanda(load: Load) -> None:
+    found = load("""
+        a:
+          image: redpandadata/redpanda
+          ports: ['19092:19092']
+          command: [redpanda start, --rack east, '--kafka-addr out://0.0.0.0:19092', --set default_topic_partitions=4]
+        b: {image: redpandadata/redpanda, command: 'redpanda start --node-id 4 --seeds a:33145'}
+    """)
+    assert [each.name for each in found.values()] == ["kafka/0", "kafka/4"]
+    assert {"broker.rack=east", "num.partitions=4"} <= lines(found["a"])
+    assert found["a"].ports["client"] == 19092
+    assert any("voters=0@" in line and ",4@" in line for line in lines(found["b"]))
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'echo "sentinel monitor m master 6379 $Q" > /s.conf && echo "port 26379" >> /s.conf',
+        "cat <<EOF > /s.conf\nsentinel monitor m $(getent hosts master | awk '{ print $1 }') 6379 ${Q:-1}\nEOF",
+        "until redis-cli -h master ping; do sleep 1; done\nprintf '%s\\n' 'sentinel monitor m master 6379 2' >/s.conf",
+        'cp /etc/redis/t.conf /s.conf; sed -i "s/\\$QUORUM/$Q/g" /s.conf',
+        'w() { echo "sentinel monitor m $1 6379 2"; }\nif [ ! -f /s.conf ]; then w master | tee /s.conf; fi',
+    ],
+)
+def test_a_script_that_writes_the_configuration(load: Load, script: str) -> None:
+    files = {
+        "Dockerfile": "ARG V=7\nFROM redis:$V\nENV Q 2\nCOPY t.conf /etc/redis\nCOPY go.sh /usr/local/bin/\n"
+        'RUN chmod +x \\\n /usr/local/bin/go.sh\nENTRYPOINT ["go.sh"]',
+        "t.conf": "sentinel monitor m master 6379 $QUORUM\n",
+        "go.sh": f"#!/bin/sh\n{script}\nexec docker-entrypoint.sh redis-server /s.conf --sentinel\n",
+    }
+    found = load(MASTER + "a: {build: .}", files)
+    assert f"sentinel monitor m {address(found['master'])} 6379 2" in lines(found["a"], "sentinel.conf")
+
+
+def test_no_path_variable_or_switch_of_the_file_reaches_this_machine(load: Load, tmp_path: Path) -> None:
+    found = load(f"""
+        a: {{image: redis, command: --dir {tmp_path}/X --logfile {tmp_path}/X --enable-module-command yes}}
+        b: {{image: consul, command: agent -dev -enable-script-checks -pid-file {tmp_path}/X -data-dir {tmp_path}/X}}
+        c: {{image: zookeeper, environment: [ZOO_DATA_LOG_DIR={tmp_path}/X]}}
+        d:
+          image: apache/kafka
+          environment: [KAFKA_METADATA_LOG_DIR={tmp_path}/X, PYTHONPATH={tmp_path}/X]
+          volumes: [/var/run/docker.sock:/var/run/docker.sock]
+    """)
+    for member in found.values():
+        texts = [path.read_text() for path in Path(member.folder).iterdir() if path.is_file()]
+        assert not re.search(f"{re.escape(str(tmp_path))}/X|enable.(module|script)", str([member, texts]))
+
+
+def test_consuls_sources_are_merged(load: Load) -> None:
+    services = "a: {image: consul, command: agent -join b, volumes: ['./c:/consul/config']}\nb: {image: consul}"
+    found = load(services, {"c/web.hcl": 'node_name = "one"\nservice { name = "web"\n tags = ["x"] }'})
+    written = json.loads(Path(found["a"].folder, "consul.json").read_text())
+    assert (written["node_name"], written["retry_join"]) == ("one", ["b"])
+    assert written["services"] == [{"name": "web", "tags": ["x"]}]
+
+
+@pytest.mark.parametrize(
+    ("services", "content", "place", "permission"),
+    [
+        ("a: {image: redis, command: /r.conf, volumes: ['../outside.conf:/r.conf']}", "", "compose.yml:2", "files"),
+        ("a: {image: redis, command: /p/link.conf, volumes: ['.:/p']}", "", "compose.yml:2", "files"),
+        ("a: {image: redis, env_file: ../outside.conf}", "", "compose.yml:2", "files"),
+        ("a: {image: redis, command: /r.conf, volumes: ['./f:/r.conf']}", "\nloadmodule /r.conf", "f:2", "programs"),
+        ("a: {image: redis, command: --from-the-future 1}", "", "compose.yml:2", "programs"),
+        (
+            MASTER + "a: {image: redis, command: redis-sentinel /s, volumes: ['./f:/s']}",
+            "sentinel monitor m master 6379 1\nSENTINEL Notification-Script m /s",
+            "f:2",
+            "programs",
+        ),
+        (
+            "a: {image: consul, volumes: ['./f:/consul/config/w.json']}",
+            '{"watches": [{"type": "nodes", "Args": ["true"]}]}',
+            "f:1",
+            "programs",
+        ),
+        (POSTGRES + "command: -c Archive-Command=true}", "", "compose.yml:2", "programs"),
+        (POSTGRES + "command: -c config_file=/c, volumes: ['./f:/c']}", "jit_provider = 'x'", "f:1", "programs"),
+        (POSTGRES + "volumes: ['./f:/docker-entrypoint-initdb.d/a.sql']}", "\nselect 1 \\! true", "f:2", "programs"),
+    ],
+)
+def test_what_needs_a_permission(load: Load, services: str, content: str, place: str, permission: str) -> None:
+    with pytest.raises(ConfigError, match=f"/{place}: a: .*--compose-allow {permission}"):
+        load(services, {"f": content})
+    assert "a" in load(services, {"f": content}, Permission(permission))
+
+
+@pytest.mark.parametrize(
+    ("rest", "line", "message"),
+    [
+        ("image: redis\n  ports: [x]", 4, "invalid port"),
+        ("image: redis\n  volumes: 3", 4, "`volumes` is invalid"),
+        ("image: redis\n  command: ['${UNSET:?why}']", 4, "UNSET is required"),
+        ("image: redis\n  command: sh -c 'curl x; redis-server'", 4, "uses `curl`"),
+        ("image: redis\n  command: sh -c 'redis-server & redis-server'", 4, "starts 2 servers"),
+        ("image: redis\n  command: --replicaof 192.0.2.1 6379", 4, "no Redis of this file"),
+        ("image: redis\n  command: --include /../etc/passwd", 4, "not in the container"),
+        ("image: redis\n  command: --aclfile /etc/passwd", 4, "not in the container"),
+        ("image: consul\n  command: agent -join 192.0.2.1", 4, "no service has the address"),
+        ("image: apache/kafka\n  environment:\n    KAFKA_NUM_PARTITIONS: many", 5, "num.partitions"),
+        ("image: apache/kafka\n  environment: [KAFKA_CONFIG_PROVIDERS=f]", 4, "--compose-allow files"),
+        ("image: apache/kafka\n  environment: [KAFKA_OPTS=-Djavax.net.ssl.trustStore=/etc/passwd]", 4, "not in the"),
+        ("image: redpanda\n  command: redpanda start --set redpanda.enable_sasl=true", 4, "enable_sasl"),
+        ("image: postgres", 2, "POSTGRES_PASSWORD"),
+    ],
+)
+def test_a_refusal_has_the_line_and_a_way_out(load: Load, rest: str, line: int, message: str) -> None:
+    with pytest.raises(ConfigError, match=f"compose.yml:{line}: a: .*{message}.*--compose-skip a$"):
+        load(f"a:\n  {rest}")
+
+
+def test_a_cycle_is_refused(load: Load) -> None:
+    with pytest.raises(ConfigError, match=r"compose\.yml:2: .*cycle"):
+        load("a: {extends: a}")
