@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from quorate.cluster.launcher import Process, launch
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, StatusProbe
 from quorate.common.address import split_host_port
@@ -28,7 +28,7 @@ class RoleProbe(NamedTuple):
     """The delay in seconds before the child is restarted."""
 
 
-def _role_probe(member: Member) -> RoleProbe:
+def _role_probe(member: MemberSpec) -> RoleProbe:
     service = secured_probes(SERVICES[member.service], member.credentials)
 
     if member.container and (context := service.probes[0].tls):
@@ -49,7 +49,7 @@ def _role_probe(member: Member) -> RoleProbe:
 class Child:
     """A member's process and its state."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: MemberSpec) -> None:
         self.member = member
         self.name = member.name
         self.launch = launch
@@ -61,7 +61,7 @@ class Child:
         self.role_probe = _role_probe(member) if member.polled_at else None
         self.probe_at = 0.0
         self.after: list[Child] = []
-        """The children of ``Member.after``."""
+        """The children of ``MemberSpec.after``."""
         self.waits_because = ""
         self.paused_process: Process | None = None
         """The process that was paused last and has not been resumed."""

@@ -1,7 +1,7 @@
 """Executes the requests of ``quorate fault``, the console and ``quorate.testing`` in the supervisor.
 
-``cluster.messages`` defines them. No method waits: each returns an ``Outcome``, which ``cluster.control_socket`` sends
-once the request has taken effect. A refusal is a UsageError, and changes nothing.
+``cluster.messages`` defines them. No method waits: each returns a ``Completion``, which ``cluster.control_socket`` sends
+once the request has taken effect. An invalid request raises UsageError, and changes nothing.
 """
 
 import os
@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.cluster import messages
 from quorate.cluster.child import Child
-from quorate.cluster.control_socket import ControlSocket, Outcome
+from quorate.cluster.control_socket import Completion, ControlSocket
 from quorate.cluster.fault_state import FaultState
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.messages import Access, Event, MemberStatus, RequestLogs
 from quorate.cluster.services import HOST, SERVICES
 from quorate.common.time_units import DAY, HOUR, MILLISECOND, SECOND
@@ -81,16 +81,16 @@ class ControlServer:
         """Note an ``Event`` for the console's timeline."""
         self._events.append(Event(time.time(), member, what, fault, election))
 
-    def _execute(self, request: messages.Request) -> Outcome:
+    def _execute(self, request: messages.Request) -> Completion:
         if isinstance(request, messages.Query):
-            return Outcome(result=self._answer(request))
+            return Completion(result=self._query(request))
         if isinstance(request, messages.Fault):
             return self._inject(request)
         match request:
             case messages.Serve(names):
                 awaited = [self._find(name) for name in names] or self._children
                 shown = ", ".join(child.name for child in awaited)
-                return Outcome(lambda: all(map(self._has_settled, awaited)), f"{shown} serving")
+                return Completion(lambda: all(map(self._has_settled, awaited)), f"{shown} serving")
             case messages.ResetCaches():
                 self.faults.cache_resets += 1
                 return self._broadcast()
@@ -104,7 +104,7 @@ class ControlServer:
                 self._test_process = pid
             case messages.Shutdown():
                 self._shutdown()
-        return Outcome()
+        return Completion()
 
     def _find(self, name: str) -> Child:
         """Return the child named ``service/number`` or ``service/role``, or by its container. Raises UsageError."""
@@ -114,13 +114,13 @@ class ControlServer:
         names = ", ".join(child.name for child in self._children)
         raise UsageError(f"there is no member {name!r} now; the members are: {names}")
 
-    def _require_faults(self, refusal: str) -> None:
+    def _require_faults(self, error: str) -> None:
         if not self._faults_enabled:
-            raise UsageError(f"{refusal} with `quorate up --faults`")
+            raise UsageError(f"{error} with `quorate up --faults`")
 
     # ---- Queries
 
-    def _answer(self, query: messages.Query) -> object:
+    def _query(self, query: messages.Query) -> object:
         match query:
             case messages.Members():
                 return [self._status(child) for child in self._children]
@@ -165,7 +165,7 @@ class ControlServer:
 
     # ---- Faults
 
-    def _inject(self, fault: messages.Fault) -> Outcome:
+    def _inject(self, fault: messages.Fault) -> Completion:
         match fault:
             case messages.Heal():
                 self.record("", "heal", fault=True)
@@ -183,13 +183,13 @@ class ControlServer:
         if child.member.upstream:
             raise UsageError(f"{child.name} is a proxy for upstream servers, which get only faults per request")
         if isinstance(fault, messages.Cut | messages.Delay):
-            outcome = self._change_network(child, fault)
+            completion = self._change_network(child, fault)
         else:
-            outcome = _change_process(child, fault)
+            completion = _change_process(child, fault)
         self.record(child.name, messages.name_of(type(fault)), fault=True)
-        return outcome
+        return completion
 
-    def _change_network(self, child: Child, fault: messages.Cut | messages.Delay) -> Outcome:
+    def _change_network(self, child: Child, fault: messages.Cut | messages.Delay) -> Completion:
         if not child.ours:
             raise UsageError(
                 f"{child.name} is an external program, so its network cannot be cut; pause it, or cut off its peers"
@@ -206,7 +206,7 @@ class ControlServer:
                 self.faults.cut_from_clients.add(child)
         return self._broadcast()
 
-    def _advance(self, service: str, seconds: float) -> Outcome:
+    def _advance(self, service: str, seconds: float) -> Completion:
         if service not in self._services:
             raise UsageError(f"there is no service {service!r}; the services are: {', '.join(self._services)}")
         reason = SERVICES[service].no_clock_advance_reason
@@ -220,7 +220,7 @@ class ControlServer:
             raise UsageError(
                 f"the clock advance must be above 0 and at most {_ADVANCE_MAX // SECOND} s in total, found {seconds:g}"
             )
-        return Outcome(self.faults.advance(service, round(seconds * 1000)), f"{service} {seconds:g} s later")
+        return Completion(self.faults.advance(service, round(seconds * 1000)), f"{service} {seconds:g} s later")
 
     def _rule_book(self) -> "RuleBook":
         self._require_faults("faults per request need a cluster that was started")
@@ -230,29 +230,29 @@ class ControlServer:
             self.faults.rules = RuleBook(self._folder, self._services, self._access.upstream, self._owner)
         return self.faults.rules
 
-    def _broadcast(self, result: object = True) -> Outcome:
-        return Outcome(self.faults.broadcast(), "the network fault update", result)
+    def _broadcast(self, result: object = True) -> Completion:
+        return Completion(self.faults.broadcast(), "the network fault update", result)
 
 
-def _change_process(child: Child, fault: messages.MemberFault) -> Outcome:
+def _change_process(child: Child, fault: messages.MemberFault) -> Completion:
     if isinstance(fault, messages.Kill | messages.Stop):
         child.off = True
         if child.process is not None:
             child.process.send_signal(signal.SIGKILL if isinstance(fault, messages.Kill) else signal.SIGTERM)
-        return Outcome(lambda: child.process is None, f"the end of {child.name}")
+        return Completion(lambda: child.process is None, f"the end of {child.name}")
     if isinstance(fault, messages.Start):
         child.off = False
         child.restart_at = 0.0
-        return Outcome(lambda: child.process is not None, f"the start of {child.name}")
+        return Completion(lambda: child.process is not None, f"the start of {child.name}")
     if child.process is None:
         raise UsageError(f"{child.name} is not running")
     pauses = isinstance(fault, messages.Pause)
     child.process.send_signal(signal.SIGSTOP if pauses else signal.SIGCONT)
     child.paused_process = child.process if pauses else None
-    return Outcome()
+    return Completion()
 
 
-def _access(members: Sequence[Member], data_dir: str, faults_api: Mapping[str, str]) -> Access:
+def _access(members: Sequence[MemberSpec], data_dir: str, faults_api: Mapping[str, str]) -> Access:
     endpoints: dict[str, list[str]] = {}
     credentials: dict[str, Mapping[str, str]] = {}
     for member in members:

@@ -26,7 +26,7 @@ _SEND_TIMEOUT: Final = 500 * MILLISECOND
 _CLIENTS_MAX: Final = 100
 
 
-class Outcome(NamedTuple):
+class Completion(NamedTuple):
     """The result of a request, which is sent once ``is_done`` returns True."""
 
     is_done: Callable[[], bool] = lambda: True
@@ -39,7 +39,7 @@ class _Client:
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.received = b""
-        self.pending: Outcome | None = None
+        self.pending: Completion | None = None
         self.deadline = math.inf
 
     def respond(self, response: Mapping[str, object]) -> None:
@@ -69,7 +69,7 @@ class ControlSocket:
         selector: selectors.BaseSelector,
         path: str,
         path_file: str,
-        execute: Callable[[messages.Request], Outcome],
+        execute: Callable[[messages.Request], Completion],
     ) -> None:
         self._selector = selector
         self._path_file = path_file

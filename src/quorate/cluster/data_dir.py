@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from quorate import __version__
-from quorate.cluster.member import LOG, Member
+from quorate.cluster.member import LOG, MemberSpec
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UnavailableError, UsageError
@@ -112,7 +112,7 @@ class DataFolder:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
         return self.member(service, number)
 
-    def install(self, members: Sequence[Member]) -> None:
+    def install(self, members: Sequence[MemberSpec]) -> None:
         """Record the members of this start, and write their ``files``. Raises UsageError."""
         self._members = {member.name: member.container for member in members}
         self.mark(self._started)

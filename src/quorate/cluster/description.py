@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import NamedTuple, Protocol
 
 from quorate.cluster.data_dir import DataFolder
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 
 
 class Producer(Protocol):
@@ -25,7 +25,7 @@ class Producer(Protocol):
     def services(self) -> Collection[str]:
         """The services of its members, whose servers are imported ahead."""
 
-    def members(self, site: "Site") -> Sequence[Member]:
+    def members(self, site: "Site") -> Sequence[MemberSpec]:
         """Return the members. This is called once, in the supervisor's process. Raises UsageError."""
 
 
@@ -64,7 +64,7 @@ class Site:
 
     def __init__(self, description: ClusterDescription) -> None:
         self.description = description
-        self.members: list[Member] = []
+        self.members: list[MemberSpec] = []
         """The members of the earlier producers."""
 
     @cached_property

@@ -15,7 +15,7 @@ LOG: Final = "log"
 """The file in a member's folder that has its output."""
 
 
-class Member(NamedTuple):
+class MemberSpec(NamedTuple):
     """A server to run. All addresses are ``host:port``."""
 
     service: str

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 
 
 class MemberStatus(NamedTuple):
-    """The present state of a member. The other fields are those of ``Member``."""
+    """The present state of a member. The other fields are those of ``MemberSpec``."""
 
     name: str
     service: str
@@ -49,7 +49,7 @@ class Event(NamedTuple):
 
 
 class Access(NamedTuple):
-    """What a client needs to use the cluster."""
+    """The addresses and credentials with which a client uses the cluster."""
 
     data_dir: str
     endpoints: Mapping[str, Sequence[str]]

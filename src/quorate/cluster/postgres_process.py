@@ -176,7 +176,7 @@ class _Keeper:
                 server.send_signal(signal.SIGINT)
             self._wait(server, is_server=True)
         if failure:
-            raise UsageError(failure)
+            raise UsageError(failure + database.init_hint)
 
     def _run_file(self, path: str, target: Sequence[str]) -> str:
         """Give a file to psql. Return the reason if that fails, and otherwise ""."""

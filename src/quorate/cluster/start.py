@@ -12,7 +12,7 @@ from quorate.cluster import console_launcher, discovery
 from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.data_dir import CONTROL
 from quorate.cluster.description import ClusterDescription, Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST
 from quorate.cluster.supervisor import STOP_SIGNALS, STOP_TIMEOUT, Supervisor
 from quorate.common.time_units import SECOND
@@ -20,7 +20,7 @@ from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
 from quorate.runtime.process import syscalls
 
-Ready = Callable[[Sequence[Member], str | None], None]
+Ready = Callable[[Sequence[MemberSpec], str | None], None]
 """Called once all members are serving, with the members and the console's URL."""
 
 
@@ -64,7 +64,7 @@ def run(description: ClusterDescription, ready: Ready, *, repeat_table: bool = F
         return supervisor.run()
 
 
-def _produce(site: Site) -> list[Member]:
+def _produce(site: Site) -> list[MemberSpec]:
     """Ask each producer for its members. Raises UsageError."""
     for producer in site.description.producers:
         for member in producer.members(site):

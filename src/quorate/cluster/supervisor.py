@@ -24,7 +24,7 @@ from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STAR
 from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.control import ControlServer
 from quorate.cluster.launcher import Process, Proxied, launch
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.status import Prober
 from quorate.common.settings import JAVA_OPTIONS
 from quorate.common.text_table import table
@@ -75,7 +75,7 @@ class Supervisor:
     def __init__(
         self,
         title: str,
-        members: Sequence[Member],
+        members: Sequence[MemberSpec],
         lock: int,
         ready: Callable[[], None],
         stop_seconds: float = STOP_TIMEOUT / SECOND,
@@ -416,7 +416,7 @@ class Supervisor:
                 process.wait()
 
 
-def _environment(member: Member) -> dict[str, str]:
+def _environment(member: MemberSpec) -> dict[str, str]:
     """Return a member's variables. Those that the caller has for its own programs must not reconfigure it."""
     hidden = _IMAGE_PREFIXES if member.container else ()
     inherited = {

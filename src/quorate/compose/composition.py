@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.cluster.data_dir import unavailable_reason
 from quorate.cluster.description import Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.compose import images
 from quorate.compose.container import Build, Container, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
@@ -72,7 +72,7 @@ class Composition:
             message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul or PostgreSQL{reasons}"
             raise ConfigError(message, str(paths[0]), 1)
 
-    def members(self, site: Site) -> list[Member]:
+    def members(self, site: Site) -> list[MemberSpec]:
         """Return one member for each container. Raises UsageError."""
         description = site.description
         servers = self._servers(allocate_addresses(len(self._replicas), os.path.abspath(description.data_dir)))
@@ -147,12 +147,12 @@ class Composition:
             raise NotAServerError(f"the options provide {server.service}")
         return server
 
-    def _members(self, servers: Sequence[Server], stage: Stage) -> list[Member]:
+    def _members(self, servers: Sequence[Server], stage: Stage) -> list[MemberSpec]:
         definitions = {replica.name: replica.definition for replica in self._replicas}
         for server in servers:
             with _refusing(definitions[server.container.name], server.container):
                 server.meet(servers)
-        members: list[Member] = []
+        members: list[MemberSpec] = []
         owners: dict[tuple[str, int], str] = {}
         for server in servers:
             with _refusing(definitions[server.container.name], server.container):
@@ -163,7 +163,7 @@ class Composition:
             members.append(member)
         return members
 
-    def _report(self, servers: Sequence[Server], members: Sequence[Member]) -> Iterator[str]:
+    def _report(self, servers: Sequence[Server], members: Sequence[MemberSpec]) -> Iterator[str]:
         notices: dict[str, list[str]] = {}
         for server, member in zip(servers, members, strict=True):
             published = server.container.network.published
@@ -245,7 +245,7 @@ def _start(container: Container, kind: type[Server]) -> Server:
     return kind(container, calls[0], tools)
 
 
-def _number(server: Server, members: Sequence[Member]) -> int:
+def _number(server: Server, members: Sequence[MemberSpec]) -> int:
     """Return the server's id, or else a number that no server of its service has or wants."""
     taken = {member.number for member in members if member.service == server.service}
     if server.id is not None and server.id not in taken:
@@ -254,6 +254,6 @@ def _number(server: Server, members: Sequence[Member]) -> int:
     return next(number for number in itertools.count(1) if number not in taken | wanted)
 
 
-def _listening(member: Member) -> Iterator[tuple[str, int]]:
+def _listening(member: MemberSpec) -> Iterator[tuple[str, int]]:
     for port in set(member.ports.values()):
         yield from member.network.listening(port) if member.network else [(MACHINE, port)]

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.compose.container import Container
 from quorate.compose.shell import Call
 
@@ -84,10 +84,10 @@ class Home:
                 path.write_bytes(content)
         return ""
 
-    def member(self, command: Sequence[str], ports: dict[str, int], client_port: int) -> Member:
+    def member(self, command: Sequence[str], ports: dict[str, int], client_port: int) -> MemberSpec:
         """Return the member. Its variables are not the container's, some of which would make Python run code."""
         service, container = self._server.service, self._server.container
-        return Member(
+        return MemberSpec(
             service,
             self.number,
             self.folder,
@@ -132,7 +132,7 @@ class Server(ABC):
         self.servers = servers
 
     @abstractmethod
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         """Write the server's configuration, check it, and return the member."""
 
 

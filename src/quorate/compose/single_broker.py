@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from quorate.cluster.description import Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.compose.container import Container
 from quorate.compose.files import Permission, Project
 from quorate.compose.images.kafka import Kafka
@@ -29,10 +29,10 @@ class SingleBroker:
         with trial_stage() as trial:
             self.id = self._member(trial).number
 
-    def members(self, site: Site) -> list[Member]:
+    def members(self, site: Site) -> list[MemberSpec]:
         return [self._member(Stage(site.folder, site.free_port))]
 
-    def _member(self, stage: Stage) -> Member:
+    def _member(self, stage: Stage) -> MemberSpec:
         network = ContainerNetwork(MACHINE, "localhost", {}, {})
         # The variables are the test's own code, so they have all permissions.
         container = Container("kafka", Place("KafkaContainer"), "", network, Project((), list(Permission)))

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from quorate.cluster import launcher
 from quorate.cluster.data_dir import USUAL_BASE, DataFolder
 from quorate.cluster.description import ClusterDescription, Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.security import secured_options, table_of
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, Service, postgres, sentinel
 from quorate.cluster.services.table import Security
@@ -50,7 +50,7 @@ class Ensembles(NamedTuple):
     def services(self) -> list[str]:
         return [name for name in SERVICES if name in self.sizes or name in self.upstream]
 
-    def members(self, site: Site) -> list[Member]:
+    def members(self, site: Site) -> list[MemberSpec]:
         """Choose the ports, write the configuration files, and return the members. Raises UsageError."""
         description = site.description
         # The members must not know of an upstream service, or Consul's would register its instances in that ZooKeeper.
@@ -85,13 +85,13 @@ class Ensembles(NamedTuple):
 
     def _options(self, description: ClusterDescription, kept: KeptOptions, started: Sequence[str]) -> ClusterOptions:
         """Add this start's options to ``kept``, and return all that apply. Raises UsageError."""
-        given: dict[str, dict[str, str]] = {}
+        overrides: dict[str, dict[str, str]] = {}
         for name, values in self.settings.items():
             for spelling, value in values.items():
                 service, key = settings.checked(name, spelling, value)
-                given.setdefault(service, {})[key] = value
+                overrides.setdefault(service, {})[key] = value
         tables = {name: table_of(security) for name, security in self.security.items()}
-        notes = kept.drop(self.unset) + kept.update(given, tables)
+        notes = kept.drop(self.unset) + kept.update(overrides, tables)
         if not description.temporary:
             sys.stderr.write(notes)
         options = ClusterOptions(
@@ -116,7 +116,7 @@ def _warn_of_exposure(bind: str) -> None:
         )
 
 
-def _members(folder: DataFolder, started: list[str], log_level: str) -> list[Member]:
+def _members(folder: DataFolder, started: list[str], log_level: str) -> list[MemberSpec]:
     """Return the members of these services. A service whose program is missing is removed from ``started``."""
     programs: dict[str, str] = {}
     for service in [SERVICES[name] for name in started]:
@@ -135,7 +135,7 @@ def _members(folder: DataFolder, started: list[str], log_level: str) -> list[Mem
     return members
 
 
-def _member(folder: DataFolder, service: Service, layout: MemberLayout, program: str, log_level: str) -> Member:
+def _member(folder: DataFolder, service: Service, layout: MemberLayout, program: str, log_level: str) -> MemberSpec:
     """Return one member. ``program`` is empty for Quorate's own servers."""
     options, ports = layout.options, layout.ports
     directory = folder.member(service.name, layout.number)
@@ -148,7 +148,7 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
         page = page.replace(f"//{HOST}:{port}/", f"//{options.local_host}:{port}/")
     # Consul's agents would otherwise refuse requests for the advertised name.
     http_hosts = f"{os.environ.get(_HTTP_HOSTS, '')} {options.host}"
-    return Member(
+    return MemberSpec(
         service.name,
         layout.number,
         directory,
@@ -168,7 +168,7 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
 
 
 def _predecessors(service: str, layout: MemberLayout) -> list[str]:
-    """Return ``Member.after``. A replica or a sentinel that finds a Redis server absent retries only a second later."""
+    """Return ``MemberSpec.after``. A replica or a sentinel that finds a Redis server absent retries only a second later."""
     if service == "sentinel" and "redis" in layout.started:
         return [f"redis/{number}" for number in range(1, len(layout.platform["redis"]) + 1)]
     return ["redis/1"] if service == "redis" and layout.number > 1 else []

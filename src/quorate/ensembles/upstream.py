@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.data_dir import DataFolder
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST, SERVICES
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
@@ -57,14 +57,14 @@ class Upstream:
                 _request("redis", master, *_QUESTIONS["redis"], "--upstream sentinel: its master")
                 self._addresses["redis"] = [master]
 
-    def proxies(self, folder: DataFolder) -> list[Member]:
+    def proxies(self, folder: DataFolder) -> list[MemberSpec]:
         """Return one member for each service."""
         members = []
         for name, addresses in self._addresses.items():
             key = SERVICES[name].endpoints[name]
             port = folder.ports[name][0][key]
             login = {field: value for field, variable in _LOGINS[name].items() if (value := os.getenv(variable))}
-            proxy = Member(
+            proxy = MemberSpec(
                 name,
                 1,
                 folder.create_member(name, 1),

@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import QuorateError
 
@@ -15,7 +15,7 @@ def main() -> int:
     for index, behaviour in enumerate(behaviours, 1):
         command = [sys.executable, str(Path(__file__).with_name("member.py")), behaviour]
         os.makedirs(f"{folder}/{index}", exist_ok=True)
-        children.append(Member("member", index, f"{folder}/{index}", command))
+        children.append(MemberSpec("member", index, f"{folder}/{index}", command))
     lock = os.open(folder, os.O_RDONLY)
 
     def ready() -> None:

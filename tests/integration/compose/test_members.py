@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from quorate.cluster.description import ClusterDescription, Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.compose import composition
 from quorate.compose.composition import Composition
 from quorate.compose.files import Permission
 from quorate.errors import ConfigError
 
-Load = Callable[..., dict[str, Member]]
+Load = Callable[..., dict[str, MemberSpec]]
 MASTER = "master: {image: redis}\n"
 POSTGRES = "a: {image: postgres, environment: [POSTGRES_PASSWORD=x], "
 
@@ -32,7 +32,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
     monkeypatch.delenv("COMPOSE_PROFILES", raising=False)
     monkeypatch.setattr(composition, "unavailable_reason", lambda *_: None)  # These ports are never opened.
 
-    def members(services: str, files: dict[str, str] | None = None, *allowed: Permission) -> dict[str, Member]:
+    def members(services: str, files: dict[str, str] | None = None, *allowed: Permission) -> dict[str, MemberSpec]:
         text = "services:\n" + textwrap.indent(textwrap.dedent(services).strip("\n"), "  ") + "\n"
         for name, content in {"compose.yml": text, **(files or {})}.items():
             (project / name).parent.mkdir(exist_ok=True)
@@ -47,11 +47,11 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
     return members
 
 
-def lines(member: Member, file: str = "server.properties") -> set[str]:
+def lines(member: MemberSpec, file: str = "server.properties") -> set[str]:
     return set(Path(member.folder, file).read_text().splitlines())
 
 
-def address(member: Member) -> str:
+def address(member: MemberSpec) -> str:
     assert member.network is not None
     return member.network.address
 

@@ -21,7 +21,7 @@ from tests.support.processes import ROOT, wait_until
 
 from quorate.cluster.data_dir import MARKER, DataFolder
 from quorate.cluster.description import Site
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.postgres import Database, find
 from quorate.cluster.services.postgres import member as postgres_member
 from quorate.errors import UsageError
@@ -139,7 +139,7 @@ class Databases(NamedTuple):
     databases: list[Database]
     services: tuple[str, ...] = ("postgres",)
 
-    def members(self, site: Site) -> list[Member]:
+    def members(self, site: Site) -> list[MemberSpec]:
         return [
             postgres_member(number, site.folder("postgres", number), site.free_port(), database, temporary=True)
             for number, database in enumerate(self.databases, 7)

@@ -118,11 +118,12 @@ def _try_clients(
     from quorate.inspection.errors import AccessDeniedError
 
     targets = []
-    password = next((one.credentials.get("password", "") for one in members if one.service.name == "redis"), "")
+    master_password = next((one.credentials.get("password", "") for one in members if one.service.name == "redis"), "")
     for member in tried:
         service = member.service
         address = service.advertised(member.responses[service.name]) or member.shown
         secured = service.probes[0].tls or context
+        password = member.credentials.get("password", "") if service.name == "redis" else master_password
         targets.append(ClientTarget(service.name, member.role, address, secured, member.credentials, timeout, password))
     for member, error in zip(tried, try_clients(targets), strict=True):
         if isinstance(error, AccessDeniedError):

@@ -15,7 +15,7 @@ from quorate.cli import detach, logs, output, up_options
 from quorate.cluster import console_launcher, discovery, start
 from quorate.cluster.data_dir import SUPERVISOR_LOG
 from quorate.cluster.description import ClusterDescription
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST
 from quorate.common.time_units import MINUTE, SECOND
 
@@ -83,7 +83,7 @@ def run(arguments: argparse.Namespace) -> int:
     # Fork first: on macOS, a forked child can crash in the resolver if its parent has used it.
     release = detach.fork() if arguments.detach else None
 
-    def ready(members: Sequence[Member], console: str | None) -> None:
+    def ready(members: Sequence[MemberSpec], console: str | None) -> None:
         _print_addresses(arguments, members, console)
         if release is not None:
             release(os.path.join(arguments.data_dir, SUPERVISOR_LOG))
@@ -110,7 +110,7 @@ def _describe(arguments: argparse.Namespace) -> ClusterDescription:
     )
 
 
-def _print_addresses(arguments: argparse.Namespace, members: Sequence[Member], console: str | None) -> None:
+def _print_addresses(arguments: argparse.Namespace, members: Sequence[MemberSpec], console: str | None) -> None:
     endpoints: dict[str, list[str]] = {}
     for member in members:
         for endpoint, address in {**member.endpoints, **member.advertised}.items():

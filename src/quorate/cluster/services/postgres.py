@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.table import HEADER, HOST, MemberLayout, Service, StatusProbe
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
@@ -59,7 +59,7 @@ _STARTUP = b"\0\3\0\0user\0%b\0\0" % USER.encode()
 
 
 class Database(NamedTuple):
-    """What a new server contains. Only ``settings`` also apply to existing data."""
+    """The content of a new server. Only ``settings`` also apply to existing data."""
 
     user: str = USER
     password: str = ""
@@ -68,6 +68,8 @@ class Database(NamedTuple):
     settings: Mapping[str, str] = {}
     init_files: Sequence[str] = ()
     """The paths of the ``.sql`` and ``.sql.gz`` files that psql runs in the new database."""
+    init_hint: str = ""
+    """The text that follows the error of an init file."""
 
 
 def is_safe(name: str, value: str) -> bool:
@@ -78,10 +80,10 @@ def is_safe(name: str, value: str) -> bool:
     return PROGRAM_SETTINGS.get(name) == value or (bool(_SAFE_SETTINGS.fullmatch(name)) and not names_path)
 
 
-def member(number: int, folder: str, port: int, database: Database, temporary: bool) -> Member:
+def member(number: int, folder: str, port: int, database: Database, temporary: bool) -> MemberSpec:
     """Return a server that listens on a port of 127.0.0.1. Raises UsageError."""
     address = f"{HOST}:{port}"
-    return Member(
+    return MemberSpec(
         "postgres",
         number,
         folder,

@@ -90,7 +90,7 @@ def _proxy(layout: MemberLayout) -> list[str]:
 
 
 def proxy_command(port: int, bind: str, folder: str, unix_socket: str, *tls: str) -> list[str]:
-    """Return ``Member.proxy`` for a server whose socket is in ``folder``. ``tls`` has the values of ``_TLS``."""
+    """Return ``MemberSpec.proxy`` for a server whose socket is in ``folder``. ``tls`` has the values of ``_TLS``."""
     return launcher.python(launcher.REDIS_PROXY, str(port), bind, folder, unix_socket, *tls)
 
 

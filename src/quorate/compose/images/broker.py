@@ -7,7 +7,7 @@ from secrets import token_hex
 from typing import Final
 
 from quorate.cluster import launcher
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.kafka import PLAIN_MODULE
 from quorate.cluster.services.table import jaas_module, properties_file
 from quorate.common.address import join_host_port
@@ -85,7 +85,7 @@ class Broker(Server):
         if self.get("authorizer.class.name"):
             self.put("super.users", f"User:{_QUORUM_USER};{self.get('super.users')}".rstrip(";"))
 
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         if self.quorum:
             self._add_controller()
         if not home.stage.safeguards and not self.get("quorate.safeguards"):

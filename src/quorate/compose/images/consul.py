@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 from typing import Any, Final
 
 from quorate.cluster import launcher
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.server import Home, Server
@@ -53,7 +53,7 @@ class Consul(Server):
     def is_start(cls, call: Call) -> bool:
         return call.program != "consul" or call.arguments[:1] in ([], ["agent"]) or call.arguments[0].startswith("-")
 
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         settings, network = self._settings, self.container.network
         self._confine(home)
         self._join_patiently()

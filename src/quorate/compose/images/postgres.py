@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import postgres
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
@@ -92,7 +92,7 @@ class Postgres(Server):
             else:
                 raise self.container.command_place.error(f"the option {word} is not read, expected -c NAME=VALUE")
 
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         container = self.container
         default_port = container.environment.get("PGPORT") or self._variable("PORT_NUMBER") or "5432"
         inside, _ = self._settings.get("port", (default_port, None))

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorate.cluster import launcher
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import redis
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
@@ -89,7 +89,7 @@ class Redis(Server):
     def _get(self, name: str, default: str = "") -> str:
         return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
 
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         self._lines = [self._moved(each, home) for each in self._lines if self._is_passed_on(each)]
         own = {"dir": home.folder, "protected-mode": "no"}
         member = self._sentinel(home, own) if self.service == "sentinel" else self._data_server(home, own)
@@ -143,7 +143,7 @@ class Redis(Server):
     def _ports(self, first: str) -> dict[str, int]:
         return dict(zip((first, "tls"), filter(None, (self._port, self._tls_port)), strict=False))
 
-    def _sentinel(self, home: Home, own: dict[str, str]) -> Member:
+    def _sentinel(self, home: Home, own: dict[str, str]) -> MemberSpec:
         own["bind"] = self.container.network.address
         if not home.stage.safeguards and not self._get("sentinel safeguards"):
             own["sentinel safeguards"] = "no"
@@ -156,7 +156,7 @@ class Redis(Server):
         member = home.member(launcher.quorate("sentinel", file), self._ports("client"), self._port or self._tls_port)
         return member._replace(master_name=next(iter(masters), ""))
 
-    def _data_server(self, home: Home, own: dict[str, str]) -> Member:
+    def _data_server(self, home: Home, own: dict[str, str]) -> MemberSpec:
         address, port = self.container.network.address, self._port or self._tls_port
         announced = self._tls_port if self._get("tls-replication") == "yes" else port
         own |= {"port": "0", "unixsocket": _SOCKET}

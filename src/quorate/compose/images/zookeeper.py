@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.cluster import launcher
-from quorate.cluster.member import Member
+from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.table import properties_file
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.compose.container import Container
@@ -50,7 +50,7 @@ class ZooKeeper(Server):
         """Whether clients need no login."""
         return not self._config.clients_authenticate
 
-    def member(self, home: Home) -> Member:
+    def member(self, home: Home) -> MemberSpec:
         config, settings = self._config, dict(self._settings)
         for key, value in settings.items():
             if value and parser.FILE_KEYS.fullmatch(key):
