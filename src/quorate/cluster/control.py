@@ -1,7 +1,7 @@
 """Executes the requests of ``quorate fault``, the console and ``quorate.testing`` in the supervisor.
 
-``cluster.messages`` defines them. No method waits: each returns a ``Completion``, which ``cluster.control_socket`` sends
-once the request has taken effect. An invalid request raises UsageError, and changes nothing.
+``cluster.messages`` defines them. No method waits: each returns a ``Completion``, which ``cluster.control_socket``
+sends once the request has taken effect. An invalid request raises UsageError, and changes nothing.
 """
 
 import os

@@ -168,7 +168,7 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
 
 
 def _predecessors(service: str, layout: MemberLayout) -> list[str]:
-    """Return ``MemberSpec.after``. A replica or a sentinel that finds a Redis server absent retries only a second later."""
+    """Return ``MemberSpec.after``. A replica or a sentinel that finds no Redis server retries a second later."""
     if service == "sentinel" and "redis" in layout.started:
         return [f"redis/{number}" for number in range(1, len(layout.platform["redis"]) + 1)]
     return ["redis/1"] if service == "redis" and layout.number > 1 else []

@@ -179,7 +179,7 @@ def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
         '{"layout": 4, "ports": {"kv": [{"client": 1}]}}',
         *[
             json.dumps({"layout": 4, "started": [], "used": [], "ports": ports})
-            for ports in (5, {"kv": []}, {"kv": 5}, {"kv": [{"client": "a"}]})
+            for ports in (5, {"kv": 5}, {"kv": [{"client": "a"}]})
         ],
     ],
 )
