@@ -15,13 +15,15 @@ from quorate.compose import images
 from quorate.compose.container import Build, Container, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
 from quorate.compose.files import Permission, Project, project_folder
-from quorate.compose.network import Network, Replica
+from quorate.compose.network import Network, ServiceReplica
 from quorate.compose.server import Home, NotAServerError, Server, Stage, trial_stage
 from quorate.compose.shell import Call, Shell
 from quorate.compose.shell_syntax import UnsupportedError
 from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE, allocate_addresses
 
+_INSTALLERS: Final = r"wget|curl|tar|unzip|pip3?|confluent-hub|(user|group)(add|mod)|add(user|group)|ln|locale-gen"
+"""The commands with which Dockerfiles add tools. If a server needs one of their files, that is an error later."""
 _MALFORMED: Final = "its keys or its command have an unexpected form; check them with `docker compose config`"
 
 
@@ -82,10 +84,10 @@ class Composition:
             for host, port in _listening(member):
                 if reason := unavailable_reason(port, host):
                     way_out = "stop its user, or change the port in a second --compose file"
-                    raise server.container.place.error(f"{member.container}: port {port}: {reason}; {way_out}")
+                    raise server.container.origin.error(f"{member.container}: port {port}: {reason}; {way_out}")
         return members
 
-    def _active_replicas(self, skipped: Collection[str]) -> Iterator[Replica]:
+    def _active_replicas(self, skipped: Collection[str]) -> Iterator[ServiceReplica]:
         for name, definition in self._document.services.items():
             keys = definition.keys
             if name in skipped:
@@ -100,7 +102,7 @@ class Composition:
                 elif count < 1:
                     self._left_out[name] = "it has no replicas"
                 else:
-                    yield from (Replica(definition, number, count) for number in range(1, count + 1))
+                    yield from (ServiceReplica(definition, number, count) for number in range(1, count + 1))
 
     def _servers(self, addresses: Sequence[str]) -> list[Server]:
         network = Network(self._document.name, self._replicas, addresses)
@@ -121,7 +123,7 @@ class Composition:
                     self._left_out[definition.name] = "the broker creates its topics; the rest of it is not run"
         return servers
 
-    def _server(self, replica: Replica, network: Network) -> Server:
+    def _server(self, replica: ServiceReplica, network: Network) -> Server:
         definition = replica.definition
         with _refusing(definition):
             try:
@@ -135,7 +137,7 @@ class Composition:
             if definition.errors:
                 raise definition.errors[0]
             view = network.view(replica)
-        container = Container(replica.name, definition.name.place, build.image, view, self._project)
+        container = Container(replica.name, definition.name.origin, build.image, view, self._project)
         container.notices += [image.notice] if image.notice else []
         container.notices += [f"the variable {name} is not set, so it is empty" for name in definition.unset]
         with _refusing(definition, container):
@@ -186,20 +188,20 @@ def _refusing(definition: Definition, container: Container | None = None) -> Ite
     try:
         yield
     except ConfigError as error:
-        place, message = definition.name.place, error.reason
+        origin, message = definition.name.origin, error.reason
         if container is not None:
-            place, message = container.locate(error)
+            origin, message = container.locate(error)
         elif error.file and error.line:
-            place = place._replace(file=error.file, line=error.line)
+            origin = origin._replace(file=error.file, line=error.line)
     except UsageError as error:
-        place, message = definition.name.place, str(error)
+        origin, message = definition.name.origin, str(error)
     except MALFORMED as error:
-        place, message = definition.name.place, f"{_MALFORMED} ({error})"
+        origin, message = definition.name.origin, f"{_MALFORMED} ({error})"
     else:
         return
     unset = f" (not set: {', '.join(sorted(set(definition.unset)))})" if definition.unset else ""
     name = definition.name
-    raise place.error(f"{name}: {message}{unset}. To run without this service, pass --compose-skip {name}")
+    raise origin.error(f"{name}: {message}{unset}. To run without this service, pass --compose-skip {name}")
 
 
 def _build(container: Container, build: Build) -> None:
@@ -207,36 +209,38 @@ def _build(container: Container, build: Build) -> None:
         if instruction.keyword != "RUN":
             container.build(instruction, build.context, build.arguments)
             continue
-        place, folder = instruction.text.place, container.files.working_dir
+        origin, folder = instruction.text.origin, container.files.working_dir
+        shell = Shell(container.files, {**build.arguments, **container.environment}, {}, _INSTALLERS, origin)
         try:
-            Shell(container.files, {**build.arguments, **container.environment}, {}, "", place).run(instruction.words)
+            shell.run(instruction.words)
         except UnsupportedError as what:
-            raise place.error(f"RUN uses {what}, which Quorate does not evaluate; COPY its result instead") from None
+            raise origin.error(f"RUN uses {what}, which Quorate does not evaluate; COPY its result instead") from None
         container.files.working_dir = folder
+        container.notices += [f"`{call.program}` in its Dockerfile is not run" for call in shell.calls]
 
 
 def _start(container: Container, kind: type[Server]) -> Server:
     """Return the server that a container's command starts. Raises NotAServerError for a client or an init job."""
-    words, place = container.entrypoint + container.command, container.command_place
+    words, origin = container.entrypoint + container.command, container.command_origin
     if not container.entrypoint and words and " " in words[0]:
         words = words[0].split() + words[1:]
     if not words or re.match(r"-|.*\.conf$", words[0]):
         words = ["docker-entrypoint.sh", *words]
     starts = f"{kind.STARTS}|(docker-)?entrypoint"
-    shell = Shell(container.files, container.environment, container.network.hosts, f"{starts}|{kind.TOOLS}", place)
+    shell = Shell(container.files, container.environment, container.network.hosts, f"{starts}|{kind.TOOLS}", origin)
     try:
         shell.run(words)
     except UnsupportedError as what:
         # A server must not be missing silently, but an init job may do anything.
         if container.network.published or re.search(kind.SIGNATURE, shell.text):
             way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
-            raise place.error(f"its script uses {what}, which Quorate does not evaluate; {way_out}") from None
+            raise origin.error(f"its script uses {what}, which Quorate does not evaluate; {way_out}") from None
         raise NotAServerError("it runs a script or a client") from None
     calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
     if not calls:
         raise NotAServerError("it runs a script or a client", shell.calls)
     if len(calls) > 1:
-        raise place.error(f"its script starts {len(calls)} servers; give each one its own service")
+        raise origin.error(f"its script starts {len(calls)} servers; give each one its own service")
     tools = [call for call in shell.calls if re.fullmatch(kind.TOOLS, call.program)]
     for call in shell.calls:
         if call not in calls + tools:
@@ -250,8 +254,8 @@ def _number(server: Server, members: Sequence[MemberSpec]) -> int:
     taken = {member.number for member in members if member.service == server.service}
     if server.id is not None and server.id not in taken:
         return server.id
-    wanted = {each.id for each in server.servers if each.service == server.service}
-    return next(number for number in itertools.count(1) if number not in taken | wanted)
+    ids = {each.id for each in server.servers if each.service == server.service}
+    return next(number for number in itertools.count(1) if number not in taken | ids)
 
 
 def _listening(member: MemberSpec) -> Iterator[tuple[str, int]]:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.compose.document import Definition
 from quorate.compose.files import Files, MissingFileError, Mount, Permission, Project
-from quorate.compose.text import Interpolation, Place, Text, parse_env_file
+from quorate.compose.text import Interpolation, Origin, Text, parse_env_file
 from quorate.errors import ConfigError
 from quorate.runtime.net.container import MACHINE, ContainerNetwork
 
@@ -26,7 +26,7 @@ class Instruction(NamedTuple):
         """The command of ``RUN``, ``CMD`` or ``ENTRYPOINT``, from either of its forms."""
         is_json = re.match(r'\[\s*["\]]', self.text)
         words = json.loads(self.text) if is_json else ["sh", "-c", self.text]
-        return [Text(word, self.text.place) for word in words]
+        return [Text(word, self.text.origin) for word in words]
 
 
 _SHARED_FOLDERS: Final = {"configs": "/", "secrets": "/run/secrets"}
@@ -36,13 +36,13 @@ class Container:
     """The state from which an image's rules produce a member.
 
     Attributes:
-        place: The line with the name of its service.
+        origin: The line with the name of its service.
         notices: One sentence for each difference from what Docker would do.
     """
 
-    def __init__(self, name: str, place: Place, image: str, network: ContainerNetwork, project: Project) -> None:
+    def __init__(self, name: str, origin: Origin, image: str, network: ContainerNetwork, project: Project) -> None:
         self.name = name
-        self.place = place
+        self.origin = origin
         self.image = image
         self.network = network
         self.project = project
@@ -52,13 +52,13 @@ class Container:
         self.command: list[str] = []
         self.notices: list[str] = []
 
-    def place_of(self, text: object) -> Place:
+    def origin_of(self, text: object) -> Origin:
         """Return the line of a value from the compose file, or else that of the service."""
-        return text.place if isinstance(text, Text) else self.place
+        return text.origin if isinstance(text, Text) else self.origin
 
     @property
-    def command_place(self) -> Place:
-        return self.place_of(next(iter(self.command + self.entrypoint), None))
+    def command_origin(self) -> Origin:
+        return self.origin_of(next(iter(self.command + self.entrypoint), None))
 
     def published(self, port: int) -> int:
         """Return this machine's port for one of the container's, or 0."""
@@ -69,30 +69,30 @@ class Container:
         """Return the address at which clients on this machine reach one of the container's ports."""
         return f"{MACHINE}:{self.published(port)}" if self.published(port) else f"{self.network.address}:{port}"
 
-    def require(self, permission: Permission, what: str, place: Place) -> None:
+    def require(self, permission: Permission, what: str, origin: Origin) -> None:
         """Raise ConfigError unless the user has given the permission. ``what`` says why it is needed."""
         if permission not in self.project.permissions:
-            raise place.error(f"{what}; {permission.hint}")
+            raise origin.error(f"{what}; {permission.hint}")
 
-    def locate(self, error: ConfigError) -> tuple[Place, str]:
+    def locate(self, error: ConfigError) -> tuple[Origin, str]:
         """Return the line to edit and the message, for an error that names a variable, an option or any file."""
         if isinstance(error, MissingFileError):
             texts = [*self.command, *self.entrypoint, *self.environment.values()]
-            return self.place_of(next((text for text in texts if error.path in text), None)), error.reason
+            return self.origin_of(next((text for text in texts if error.path in text), None)), error.reason
         source = error.file or ""
         if source in self.environment:
-            return self.place_of(self.environment[source]), str(error)
+            return self.origin_of(self.environment[source]), str(error)
         if source.startswith("-"):
-            return self.command_place, str(error)
+            return self.command_origin, str(error)
         if source.startswith("/") and self.files.is_file(source):
-            return self.files.place(source, error.line), error.reason
+            return self.files.origin(source, error.line), error.reason
         if error.line is not None:
-            return Place(source, error.line), error.reason
-        return self.place, str(error)
+            return Origin(source, error.line), error.reason
+        return self.origin, str(error)
 
     def build(self, instruction: Instruction, context: Path, arguments: Mapping[str, str]) -> None:
         """Apply an instruction of a Dockerfile other than ``RUN``. The others concern only Docker."""
-        keyword, place = instruction.keyword, instruction.text.place
+        keyword, origin = instruction.keyword, instruction.text.origin
         text = Interpolation({**arguments, **self.environment}).apply(instruction.text)
         if keyword == "CMD":
             self.command = instruction.words
@@ -104,23 +104,23 @@ class Container:
             first, *rest = shlex.split(text)
             for word in [first, *rest] if "=" in first else [f"{first}={' '.join(rest)}"]:
                 name, _, value = word.partition("=")
-                self.environment[name] = Text(value, place)
+                self.environment[name] = Text(value, origin)
         elif keyword in ("COPY", "ADD"):
             if "--from" in text or "://" in text:
-                self.notices.append(f"{place.file}:{place.line}: files from outside the project are not copied")
+                self.notices.append(f"{origin.file}:{origin.line}: files from outside the project are not copied")
                 return
             words = json.loads(text) if text.startswith("[") else shlex.split(text)
             *patterns, target = [word for word in words if not word.startswith("--")]
             for pattern in patterns:
                 relative = pattern.lstrip("/")
                 for source in sorted(context.glob(relative)) if "*" in pattern else [context / relative]:
-                    self.files.copy_into(target, source.name, Mount(source, place))
+                    self.files.copy_into(target, source.name, Mount(source, origin))
 
     def configure(self, keys: Mapping[str, Any], shared_files: Mapping[tuple[str, str], Mount]) -> None:
         """Apply the keys of the service, which override the image. Raises ConfigError."""
-        for path, place, required, variables in keys.get("env_file") or ():
+        for path, origin, required, variables in keys.get("env_file") or ():
             if required or path.exists():
-                self.environment |= parse_env_file(self.project.read_text(path, place), str(path), variables)
+                self.environment |= parse_env_file(self.project.read_text(path, origin), str(path), variables)
         for name, value in (keys.get("environment") or {}).items():
             if isinstance(value, str):
                 self.environment[name] = value
@@ -156,14 +156,14 @@ def build_of(definition: Definition, project: Project) -> Build:
     options = definition.keys.get("build")
     if not options:
         return Build(definition.keys.get("image") or "", [])
-    context, place = options["context"]
+    context, origin = options["context"]
     path = context / options.get("dockerfile", "Dockerfile")
     inline = options.get("dockerfile_inline")
-    start = inline.place if inline else Place(str(path), 0)
+    start = inline.origin if inline else Origin(str(path), 0)
     arguments = {name: value for name, value in options["args"].items() if value is not None}
     build = Build("", [])
     stages: dict[str, Build] = {}
-    for instruction in _instructions(inline or project.read_text(path, place), start):
+    for instruction in _instructions(inline or project.read_text(path, origin), start):
         text = Interpolation(arguments).apply(instruction.text)
         if instruction.keyword == "ARG":
             name, _, default = text.partition("=")
@@ -177,9 +177,9 @@ def build_of(definition: Definition, project: Project) -> Build:
     return stages.get(options.get("target"), build)
 
 
-def _instructions(content: str, start: Place) -> Iterator[Instruction]:
+def _instructions(content: str, start: Origin) -> Iterator[Instruction]:
     content = content.replace("\r\n", "\n")
     continuation = r"\\[ \t]*\n(?:[ \t]*(?:#.*)?\n)*"
     for match in re.finditer(rf"(?m)^[ \t]*(\w+)[ \t]+((?:{continuation}|.)*)", content):
         line = (start.line or 0) + content.count("\n", 0, match.start()) + 1
-        yield Instruction(match[1].upper(), Text(re.sub(continuation, "", match[2]).strip(), Place(start.file, line)))
+        yield Instruction(match[1].upper(), Text(re.sub(continuation, "", match[2]).strip(), Origin(start.file, line)))

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from quorate.compose.files import Mount, Project
-from quorate.compose.text import Interpolation, Override, Place, Text, parse_env_file, parse_yaml
+from quorate.compose.text import Interpolation, Origin, Override, Text, parse_env_file, parse_yaml
 from quorate.errors import ConfigError
 
 MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError)
@@ -27,7 +27,7 @@ class EnvFile(NamedTuple):
     """An entry of ``env_file``, with the variables that its references see."""
 
     path: Path
-    place: Place
+    origin: Origin
     required: bool
     variables: Mapping[str, str]
 
@@ -69,24 +69,24 @@ class Document:
         self._project = project
         self.services: dict[str, Definition] = {}
         self.shared_files: dict[tuple[str, str], Mount] = {}
-        scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Place(str(paths[0])))
+        scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Origin(str(paths[0])))
         self.profiles = set(re.findall(r"[^,\s]+", scope.variables.get("COMPOSE_PROFILES", "")))
         self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or scope.folder.resolve().name.lower()
         for path in paths:
-            self._add(path, scope, Place("--compose"))
+            self._add(path, scope, Origin("--compose"))
 
-    def _scope(self, folder: Path, env_files: list[Path], outer: _Scope, place: Place) -> _Scope:
+    def _scope(self, folder: Path, env_files: list[Path], outer: _Scope, origin: Origin) -> _Scope:
         if not env_files and (folder / ".env").is_file():
             env_files = [folder / ".env"]
         defaults: dict[str, str] = {}
         for path in env_files:
-            defaults |= parse_env_file(self._project.read_text(path, place), str(path), outer.variables)
+            defaults |= parse_env_file(self._project.read_text(path, origin), str(path), outer.variables)
         return _Scope(folder, {**defaults, **outer.variables}, outer.depth + 1)
 
-    def _read(self, path: Path, scope: _Scope, place: Place) -> dict[str, Any]:
+    def _read(self, path: Path, scope: _Scope, origin: Origin) -> dict[str, Any]:
         if scope.depth > _MAX_DEPTH:
-            raise place.error("`extends` or `include` leads back to this line; remove the cycle")
-        content = parse_yaml(self._project.read_text(path, place), str(path))
+            raise origin.error("`extends` or `include` leads back to this line; remove the cycle")
+        content = parse_yaml(self._project.read_text(path, origin), str(path))
         if not isinstance(content, dict) or not isinstance(content.get("services", {}), dict):
             raise ConfigError("expected a compose file, with a mapping under `services`", str(path), 1)
         is_version_1 = "services" not in content and any(
@@ -94,8 +94,8 @@ class Document:
         )
         return {"services": content} if is_version_1 else content
 
-    def _add(self, path: Path, scope: _Scope, place: Place) -> None:
-        content = self._read(path, scope, place)
+    def _add(self, path: Path, scope: _Scope, origin: Origin) -> None:
+        content = self._read(path, scope, origin)
         for section, value in content.items():
             try:
                 if section == "include":
@@ -103,7 +103,7 @@ class Document:
                         self._include(entry if isinstance(entry, dict) else {"path": entry}, scope)
                 elif section in ("configs", "secrets"):
                     for name, entry in Interpolation(scope.variables).apply(value or {}).items():
-                        self.shared_files[section, name] = Mount(_shared_file(entry, scope), name.place)
+                        self.shared_files[section, name] = Mount(_shared_file(entry, scope), name.origin)
             except MALFORMED:
                 raise _malformed(section) from None
         for name in content.get("services", {}):
@@ -114,14 +114,14 @@ class Document:
         names = _as_list(entry["path"])
         folder = scope.path(entry.get("project_directory") or os.path.dirname(names[0]))
         env_files = [scope.path(each) for each in _as_list(entry.get("env_file"))]
-        inner = self._scope(folder, env_files, scope, names[0].place)
+        inner = self._scope(folder, env_files, scope, names[0].origin)
         for name in names:
-            self._add(scope.path(name), inner, name.place)
+            self._add(scope.path(name), inner, name.origin)
 
     def _service(self, name: Text, content: dict[str, Any], path: Path, scope: _Scope) -> Definition:
         """Return a service of one file, on top of the one that it extends."""
         if name not in content.get("services", {}):
-            raise name.place.error(f"{path} has no service {name} to extend")
+            raise name.origin.error(f"{path} has no service {name} to extend")
         interpolation = Interpolation(scope.variables)
         written = interpolation.apply(content["services"][name] or {})
         if not isinstance(written, dict):
@@ -139,12 +139,12 @@ class Document:
             path = scope.path(file)
             scope = scope._replace(folder=path.parent)
         scope = scope._replace(depth=scope.depth + 1)
-        return self._service(base_name, self._read(path, scope, base_name.place), path, scope).merged(own)
+        return self._service(base_name, self._read(path, scope, base_name.origin), path, scope).merged(own)
 
 
 def _malformed(key: Any) -> ConfigError:
-    place: Place = key.place
-    return place.error(f"the value of `{key}` is invalid, expected the syntax of the Compose Specification")
+    origin: Origin = key.origin
+    return origin.error(f"the value of `{key}` is invalid, expected the syntax of the Compose Specification")
 
 
 def _as_list(value: Any) -> list[Any]:
@@ -178,7 +178,7 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
     if value is None:
         return None
     if key in ("command", "entrypoint"):
-        words = [Text(word, key.place) for word in shlex.split(value)] if isinstance(value, str) else value
+        words = [Text(word, key.origin) for word in shlex.split(value)] if isinstance(value, str) else value
         value = tuple(words)  # Unlike a list, a tuple is not appended to the earlier one.
     elif key in ("volumes", "ports") and not isinstance(value, list):
         raise TypeError(key)
@@ -194,7 +194,7 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
         value = (value, None) if isinstance(value, str) else (value["service"], value.get("file"))
     elif key == "build":
         value = {"context": value} if isinstance(value, str) else value
-        context = Mount(scope.path(value.get("context", ".")), key.place)
+        context = Mount(scope.path(value.get("context", ".")), key.origin)
         value = {**value, "context": context, "args": _assignments(value.get("args") or {}, scope)}
     return value
 
@@ -205,22 +205,22 @@ def _assignments(value: Any, scope: _Scope) -> dict[str, Any]:
         entries, value = value, {}
         for entry in entries:
             name, equals, text = entry.partition("=")
-            value[name] = Text(text, entry.place) if equals else None
+            value[name] = Text(text, entry.origin) if equals else None
     return {name: scope.variables.get(name) if text is None else text for name, text in value.items()}
 
 
 def _env_file(entry: Any, scope: _Scope) -> EnvFile:
     options: Any = {"path": entry} if isinstance(entry, str) else entry
     name = options["path"]
-    return EnvFile(scope.path(name), name.place, options.get("required") != "false", scope.variables)
+    return EnvFile(scope.path(name), name.origin, options.get("required") != "false", scope.variables)
 
 
 def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:
     """Return a volume's path in the container and its origin, which is None for Docker's own, empty volumes."""
     if isinstance(entry, dict):
-        source, target, place = entry.get("source", ""), entry["target"], entry["target"].place
+        source, target, origin = entry.get("source", ""), entry["target"], entry["target"].origin
         is_bind = entry.get("type") == "bind"
     else:
         source, target = entry.split(":")[:2] if ":" in entry else ("", entry)
-        is_bind, place = source.startswith((".", "/", "~")), entry.place
-    return os.path.normpath(target), Mount(scope.path(source), place) if is_bind else None
+        is_bind, origin = source.startswith((".", "/", "~")), entry.origin
+    return os.path.normpath(target), Mount(scope.path(source), origin) if is_bind else None

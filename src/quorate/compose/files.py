@@ -13,7 +13,7 @@ from enum import StrEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
-from quorate.compose.text import Place
+from quorate.compose.text import Origin
 from quorate.errors import ConfigError
 
 _MAX_BYTES: Final = 256 << 20
@@ -38,24 +38,24 @@ class Project(NamedTuple):
     folders: Collection[Path]
     permissions: Collection[Permission] = ()
 
-    def check(self, path: Path, place: Place) -> None:
-        """Raise ConfigError if the line at ``place`` may not read ``path``."""
+    def check(self, path: Path, origin: Origin) -> None:
+        """Raise ConfigError if the line at ``origin`` may not read ``path``."""
         real = Path(os.path.realpath(path))
         if Permission.FILES not in self.permissions and not any(map(real.is_relative_to, self.folders)):
-            raise place.error(f"{real} is outside the project; {Permission.FILES.hint}")
+            raise origin.error(f"{real} is outside the project; {Permission.FILES.hint}")
 
-    def read(self, path: Path, place: Place) -> bytes:
-        """Return the content of a file that the line at ``place`` names. Raises ConfigError."""
-        self.check(path, place)
+    def read(self, path: Path, origin: Origin) -> bytes:
+        """Return the content of a file that the line at ``origin`` names. Raises ConfigError."""
+        self.check(path, origin)
         try:
             if path.stat().st_size > _MAX_BYTES or not path.is_file():
-                raise place.error(f"{path} cannot be read, expected a regular file of at most {_MAX_BYTES >> 20} MiB")
+                raise origin.error(f"{path} cannot be read, expected a regular file of at most {_MAX_BYTES >> 20} MiB")
             return path.read_bytes()
         except OSError as error:
-            raise place.error(f"{path} cannot be read: {error.strerror}") from None
+            raise origin.error(f"{path} cannot be read: {error.strerror}") from None
 
-    def read_text(self, path: Path, place: Place) -> str:
-        return self.read(path, place).decode("utf-8-sig", "replace")
+    def read_text(self, path: Path, origin: Origin) -> str:
+        return self.read(path, origin).decode("utf-8-sig", "replace")
 
 
 def project_folder(file: Path) -> Path:
@@ -81,7 +81,7 @@ class Mount(NamedTuple):
     """The origin of a path: a file or folder of this machine, a file's content, or None for a deleted file."""
 
     source: Path | bytes | None
-    place: Place
+    origin: Origin
 
 
 class Files:
@@ -112,14 +112,14 @@ class Files:
 
     def find(self, path: str) -> Mount:
         """Return the origin of a path, by the innermost mount that contains it."""
-        wanted = PurePosixPath(self.absolute(path))
-        for target in (wanted, *wanted.parents):
+        full_path = PurePosixPath(self.absolute(path))
+        for target in (full_path, *requested.parents):
             mount = self._mounts.get(str(target))
-            if mount is not None and target == wanted:
+            if mount is not None and target == full_path:
                 return mount
             if mount is not None and isinstance(mount.source, Path):
-                return Mount(mount.source / wanted.relative_to(target), mount.place)
-        return Mount(None, Place(path))
+                return Mount(mount.source / full_path.relative_to(target), mount.origin)
+        return Mount(None, Origin(path))
 
     def is_file(self, path: str) -> bool:
         source = self.find(path).source
@@ -129,23 +129,23 @@ class Files:
         """Return the sorted paths of the files directly in a folder. Raises ConfigError."""
         folder = self.absolute(path)
         found = {target for target in self._mounts if posixpath.dirname(target) == folder}
-        source, place = self.find(folder)
+        source, origin = self.find(folder)
         if isinstance(source, Path) and os.path.isdir(source):
-            self._project.check(source, place)
+            self._project.check(source, origin)
             found.update(posixpath.join(folder, each.name) for each in source.glob("*"))
         return sorted(filter(self.is_file, found))
 
     def read(self, path: str) -> bytes:
         """Return a file's content. Raises ConfigError."""
-        source, place = self.find(path)
+        source, origin = self.find(path)
         if source is None:
             raise MissingFileError(path)
-        return source if isinstance(source, bytes) else self._project.read(source, place)
+        return source if isinstance(source, bytes) else self._project.read(source, origin)
 
     def read_text(self, path: str) -> str:
         return self.read(path).decode("utf-8-sig", "replace")
 
-    def place(self, path: str, line: int | None) -> Place:
-        """Return the place at which the user can edit a line of a file."""
-        source, place = self.find(path)
-        return Place(os.path.normpath(source), line) if isinstance(source, Path) else place
+    def origin(self, path: str, line: int | None) -> Origin:
+        """Return the line at which the user can edit a line of a file."""
+        source, origin = self.find(path)
+        return Origin(os.path.normpath(source), line) if isinstance(source, Path) else origin

@@ -17,7 +17,7 @@ _PORTS: Final = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-(\d+))?:)?(\d+)(?:
 _LAST_PORT: Final = 65535
 
 
-class Replica(NamedTuple):
+class ServiceReplica(NamedTuple):
     """One of the ``total`` containers of a service. They count from 1."""
 
     definition: Definition
@@ -32,13 +32,13 @@ class Replica(NamedTuple):
 class Network:
     """The network of one project."""
 
-    def __init__(self, project: str, replicas: Sequence[Replica], addresses: Sequence[str]) -> None:
+    def __init__(self, project: str, replicas: Sequence[ServiceReplica], addresses: Sequence[str]) -> None:
         self._project = project
         self._replicas = {each.name: each for each in replicas}
         self._addresses = dict(zip(self._replicas, addresses, strict=True))
         self._hosts = {DOCKER_HOST: MACHINE}
 
-    def add_names(self, replica: Replica) -> None:
+    def add_names(self, replica: ServiceReplica) -> None:
         """Register a container's names. A name that several replicas share is that of the first."""
         service, keys = replica.definition.name, replica.definition.keys
         names = [replica.name, service, keys.get("hostname"), keys.get("container_name")]
@@ -52,7 +52,7 @@ class Network:
         for name in filter(None, names):
             self._hosts.setdefault(name.lower(), self._address(replica))
 
-    def view(self, replica: Replica) -> ContainerNetwork:
+    def view(self, replica: ServiceReplica) -> ContainerNetwork:
         """Return the network as a container sees it. Call ``add_names`` for all of them first. Raises ConfigError."""
         keys, hosts = replica.definition.keys, dict(self._hosts)
         for link in keys.get("links") or ():
@@ -67,24 +67,24 @@ class Network:
         published = {} if address == MACHINE else _published(self._owner(replica))
         return ContainerNetwork(address, str(keys.get("hostname") or replica.name), hosts, published)
 
-    def _owner(self, replica: Replica) -> Replica:
+    def _owner(self, replica: ServiceReplica) -> ServiceReplica:
         """Return the container whose network this one uses, which is usually itself."""
         mode = replica.definition.keys.get("network_mode") or ""
         return self._replicas.get(mode.partition(":")[2], replica)
 
-    def _address(self, replica: Replica) -> str:
+    def _address(self, replica: ServiceReplica) -> str:
         owner = self._owner(replica)
         return MACHINE if owner.definition.keys.get("network_mode") == "host" else self._addresses[owner.name]
 
 
-def _published(replica: Replica) -> dict[int, int]:
+def _published(replica: ServiceReplica) -> dict[int, int]:
     """Return the container's port for each fixed port of this machine."""
     found: dict[int, int] = {}
     for entry in replica.definition.keys.get("ports") or ():
-        place = entry["target"].place if isinstance(entry, Mapping) else entry.place
+        origin = entry["target"].origin if isinstance(entry, Mapping) else entry.origin
         match = _PORTS.fullmatch(_short_syntax(entry))
         if not match or any(int(number or 0) > _LAST_PORT for number in match.group(1, 2, 3, 4)):
-            raise place.error(f"invalid port {entry!r}, expected a form such as 6379:6379")
+            raise origin.error(f"invalid port {entry!r}, expected a form such as 6379:6379")
         first_outside, last_outside, first, last, _ = match.groups()
         if not int(first_outside or 0):
             continue  # Docker would choose a port. Clients get the container's own address instead.
@@ -93,7 +93,7 @@ def _published(replica: Replica) -> dict[int, int]:
         if len(inside) == 1:
             outside = outside[replica.number - 1 : replica.number]  # A range gives one port to each replica.
         if not outside or len(inside) != len(outside):
-            raise place.error(f"invalid port {entry!r}, expected one port of this machine for each port and replica")
+            raise origin.error(f"invalid port {entry!r}, expected one port of this machine for each port and replica")
         found |= zip(outside, inside, strict=True)
     return found
 

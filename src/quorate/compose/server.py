@@ -1,16 +1,18 @@
-"""What all images have in common: a server that has been read from a container, and the folder of its member."""
+"""The types that all images share: a server that has been read from a container, and the folder of its member."""
 
 import itertools
 import os
+import re
 import shutil
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.services.table import properties_file
 from quorate.compose.container import Container
 from quorate.compose.shell import Call
 
@@ -68,6 +70,11 @@ class Home:
         path.unlink(missing_ok=True)
         self.restore()
         return str(path)
+
+    def write_properties(self, name: str, settings: Mapping[str, str]) -> str:
+        """Write a Java properties file. No setting has an odd key, which the server could read as another one."""
+        plain = {key: value for key, value in settings.items() if re.fullmatch(r"[\w.-]+", key, re.ASCII)}
+        return self.write(name, properties_file(plain))
 
     def copy(self, path: str) -> str:
         """Copy one of the container's files, or those of a folder. Return the copy's path. Raises ConfigError."""

@@ -27,7 +27,7 @@ from quorate.compose.shell_syntax import (
     UnsupportedError,
     parse,
 )
-from quorate.compose.text import Interpolation, Place, Text
+from quorate.compose.text import Interpolation, Origin, Text
 
 _WITHOUT_EFFECT: Final = re.compile(
     r":|true|set|sleep|wait|trap|umask|ulimit|sysctl|chmod|chown|chgrp|mkdir|ls|date|dos2unix|tail|nc|ping|cub"
@@ -89,7 +89,7 @@ class Shell:
     """
 
     def __init__(
-        self, files: Files, environment: Mapping[str, str], hosts: Mapping[str, str], programs: str, place: Place
+        self, files: Files, environment: Mapping[str, str], hosts: Mapping[str, str], programs: str, origin: Origin
     ) -> None:
         self.calls: list[Call] = []
         self.text = ""
@@ -99,7 +99,7 @@ class Shell:
         self._arguments: Sequence[str] = ()
         self._hosts = hosts
         self._programs = programs
-        self._place = place
+        self._origin = origin
         self._count = 0
         self._functions: dict[str, Script] = {}
 
@@ -183,7 +183,7 @@ class Shell:
 
     def _write(self, path: str, text: str, append: bool = False) -> None:
         before = self._files.read_text(path) if append and self._files.is_file(path) else ""
-        self._files.mount(path, Mount(_bounded(before + text).encode(), self._place))
+        self._files.mount(path, Mount(_bounded(before + text).encode(), self._origin))
 
     # ---- Expansion
 
@@ -222,7 +222,7 @@ class Shell:
         if name == "!":
             return "1"  # Scripts only wait for this process id.
         interpolation = Interpolation(self._variables)
-        value: str = interpolation.apply(Text(expansion, self._place))
+        value: str = interpolation.apply(Text(expansion, self._origin))
         if interpolation.errors:
             raise interpolation.errors[0]
         if value == expansion:
@@ -239,6 +239,8 @@ class Shell:
         if _ASSIGNMENT.match(first):
             self._assign(first, export=not all(map(_ASSIGNMENT.match, arguments)))
             return self._execute(arguments, piped)
+        if name.startswith("wait-for"):
+            return self._execute(words[words.index("--") :] if "--" in words else [], piped)
         if first in self._functions:
             return self._invoke(self._functions[first], arguments)
         # The project's own script has priority, because it may replace one of the image.
@@ -277,7 +279,7 @@ class Shell:
     def _assign(self, word: str, export: bool) -> None:
         name, equals, value = word.partition("=")
         if equals:
-            self._variables[name] = Text(value, self._place)
+            self._variables[name] = Text(value, self._origin)
         if export:
             self._exported.add(name)
 
@@ -317,7 +319,7 @@ class Shell:
             "local": lambda word: self._assign(word, export=False),
             "unset": lambda word: self._variables.pop(word, None),
             "cd": lambda path: setattr(self._files, "working_dir", self._files.absolute(path)),
-            "rm": lambda path: self._files.mount(path, Mount(None, self._place)),
+            "rm": lambda path: self._files.mount(path, Mount(None, self._origin)),
             "touch": lambda path: self._write(path, "", append=True),
             "tee": lambda path: self._write(path, piped, append),
         }

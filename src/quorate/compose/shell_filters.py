@@ -6,8 +6,8 @@ from typing import Final
 
 from quorate.compose.shell_syntax import UnsupportedError
 
-_SUBSTITUTE: Final = re.compile(r"s(.)((?:\\.|(?!\1).)*+)\1((?:\\.|(?!\1).)*+)\1(g?)[;\s]*")
-_DELETE: Final = re.compile(r"/((?:\\.|[^/])*+)/d[;\s]*")
+_SUBSTITUTE: Final = re.compile(r"s(.)((?:\\.|(?!\1)[^\\])*)\1((?:\\.|(?!\1)[^\\])*)\1(g?)[;\s]*")
+_DELETE: Final = re.compile(r"/((?:\\.|[^/\\])*)/d[;\s]*")
 
 
 def _unescaped(text: str) -> str:

@@ -4,11 +4,11 @@ import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-SUBSTITUTION: Final = r"\$\((?:[^()]|\([^()]*\))*+\)|`[^`]*`|\$\{[^}]*\}"
-DOUBLE_QUOTED: Final = rf'"(?:\\.|{SUBSTITUTION}|[^"\\])*+"'
+SUBSTITUTION: Final = r"\$\((?:[^()]|\([^()]*\))*\)|`[^`]*`|\$\{[^}]*\}"
+DOUBLE_QUOTED: Final = rf'"(?>(?:\\.|{SUBSTITUTION}|[^"\\])*)"'
 _TOKEN: Final = re.compile(
-    r"(?:[ \t\r]|\\\n|#[^\n]*)*+"
-    rf"(&&|\|\||<<-?|[12&]?>[>&]?|[;&|<()\n]|(?:\\.|'[^']*'|{DOUBLE_QUOTED}|{SUBSTITUTION}|[^\s;&|<>()'\"])++|\Z)",
+    r"(?>(?:[ \t\r]|\\\n|#[^\n]*)*)"
+    rf"(&&|\|\||<<-?|[12&]?>[>&]?|[;&|<()\n]|(?:\\.|'[^']*'|{DOUBLE_QUOTED}|{SUBSTITUTION}|[^\s;&|<>()'\"])+|\Z)",
     re.DOTALL,
 )
 _REDIRECTION: Final = re.compile(r"<|<<-?|[12&]?>[>&]?")

@@ -9,7 +9,7 @@ from quorate.compose.files import Permission, Project
 from quorate.compose.images.kafka import Kafka
 from quorate.compose.server import Home, Stage, trial_stage
 from quorate.compose.shell import Call
-from quorate.compose.text import Place
+from quorate.compose.text import Origin
 from quorate.runtime.net.container import MACHINE, ContainerNetwork
 
 
@@ -35,7 +35,7 @@ class SingleBroker:
     def _member(self, stage: Stage) -> MemberSpec:
         network = ContainerNetwork(MACHINE, "localhost", {}, {})
         # The variables are the test's own code, so they have all permissions.
-        container = Container("kafka", Place("KafkaContainer"), "", network, Project((), list(Permission)))
+        container = Container("kafka", Origin("KafkaContainer"), "", network, Project((), list(Permission)))
         client = f"{self._listener}://{MACHINE}:{self._port or stage.free_port()}"
         container.environment |= {
             **self._variables,

@@ -19,7 +19,7 @@ _MAX_VALUES: Final = 200_000
 """The limit for one file. With aliases, a few lines of YAML can stand for billions of values."""
 
 
-class Place(NamedTuple):
+class Origin(NamedTuple):
     """A line of a file on this machine."""
 
     file: str
@@ -30,18 +30,18 @@ class Place(NamedTuple):
 
 
 class Text(str):
-    """A string and its place. All keys and scalars of a compose file have this type."""
+    """A string and its origin. All keys and scalars of a compose file have this type."""
 
-    __slots__ = ("place",)
-    place: Place
+    __slots__ = ("origin",)
+    origin: Origin
 
-    def __new__(cls, value: str, place: Place) -> Self:
+    def __new__(cls, value: str, origin: Origin) -> Self:
         text = super().__new__(cls, value)
-        text.place = place
+        text.origin = origin
         return text
 
-    def __reduce__(self) -> tuple[type[Self], tuple[str, Place]]:
-        return type(self), (str(self), self.place)
+    def __reduce__(self) -> tuple[type[Self], tuple[str, Origin]]:
+        return type(self), (str(self), self.origin)
 
 
 class Override(NamedTuple):
@@ -60,9 +60,9 @@ def parse_yaml(content: str, file: str) -> Any:
     def convert(node: Any) -> Any:
         nonlocal count
         count += 1
-        place = Place(file, node.start_mark.line + 1)
+        origin = Origin(file, node.start_mark.line + 1)
         if count > _MAX_VALUES:
-            raise place.error(f"the aliases expand to more than {_MAX_VALUES} values")
+            raise origin.error(f"the aliases expand to more than {_MAX_VALUES} values")
         value: Any
         if isinstance(node, yaml.MappingNode):
             loader.flatten_mapping(node)
@@ -70,7 +70,7 @@ def parse_yaml(content: str, file: str) -> Any:
         elif isinstance(node, yaml.SequenceNode):
             value = [convert(item) for item in node.value]
         else:
-            value = None if node.tag.endswith(":null") else Text(node.value, place)
+            value = None if node.tag.endswith(":null") else Text(node.value, origin)
         return {"!override": Override(value), "!reset": Override(None)}.get(node.tag, value)
 
     try:
@@ -106,10 +106,10 @@ class Interpolation:
         if isinstance(value, list):
             return [self.apply(item) for item in value]
         if isinstance(value, Text):
-            return Text(_REFERENCE.sub(lambda match: self._replace(match, value.place), value), value.place)
+            return Text(_REFERENCE.sub(lambda match: self._replace(match, value.origin), value), value.origin)
         return value
 
-    def _replace(self, match: re.Match[str], place: Place) -> str:
+    def _replace(self, match: re.Match[str], origin: Origin) -> str:
         name = match[1] or match[2]
         if not name:
             return "$"
@@ -117,9 +117,9 @@ class Interpolation:
         value = self._variables.get(name, "")
         is_set = bool(value) if colon else name in self._variables
         if operator == ("+" if is_set else "-"):
-            return str(self.apply(Text(word, place)))
+            return str(self.apply(Text(word, origin)))
         if operator == "?" and not is_set:
-            self.errors.append(place.error(f"the variable {name} is required ({word}); export it, or set it in .env"))
+            self.errors.append(origin.error(f"the variable {name} is required ({word}); export it, or set it in .env"))
         elif not operator and not is_set:
             self.unset.append(name)
         return value
@@ -130,16 +130,16 @@ def parse_env_file(content: str, file: str, variables: Mapping[str, str]) -> dic
     found: dict[str, str] = {}
     for match in _ASSIGNMENT.finditer(content):
         name, operator, literal, quoted, plain = match.groups()
-        place = Place(file, content.count("\n", 0, match.start()) + 1)
+        origin = Origin(file, content.count("\n", 0, match.start()) + 1)
         if not operator:
             if name in variables:
-                found[name] = Text(variables[name], place)
+                found[name] = Text(variables[name], origin)
         elif literal is not None:
-            found[name] = Text(literal, place)
+            found[name] = Text(literal, origin)
         else:
             if quoted is None:
                 value = plain.partition(" #")[0].strip()
             else:
                 value = re.sub(r'\\(["\\])', r"\1", quoted.replace(r"\n", "\n"))
-            found[name] = Interpolation({**found, **variables}).apply(Text(value, place))
+            found[name] = Interpolation({**found, **variables}).apply(Text(value, origin))
     return found

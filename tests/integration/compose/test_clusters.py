@@ -23,7 +23,7 @@ TIMEOUT_S = 120
 
 BROKERS = """
 services:
-  zoo: {image: "zookeeper:3.9"}
+  zoo: {image: bitnami/zookeeper, environment: [ZOO_ENABLE_AUTH=yes, ZOO_SERVER_USERS=a, ZOO_SERVER_PASSWORDS=b]}
   one: &broker
     image: confluentinc/cp-kafka:7.5.0
     ports: ["$P0:9092", "$P1:9094"]
@@ -32,6 +32,7 @@ services:
       KAFKA_BROKER_ID: 0
       KAFKA_BROKER_RACK: east
       KAFKA_ZOOKEEPER_CONNECT: zoo:2181
+      KAFKA_ZOOKEEPER_SET_ACL: true
       KAFKA_LISTENERS: IN://:29092,OPEN://:9092,SAFE://:9094
       KAFKA_ADVERTISED_LISTENERS: IN://one:29092,OPEN://host.docker.internal:$P0,SAFE://localhost:$P1
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: IN:SASL_PLAINTEXT,OPEN:PLAINTEXT,SAFE:SASL_SSL
@@ -84,7 +85,7 @@ INIT_SH = """set -e
 function create() {
   local name=$1
   psql -v ON_ERROR_STOP=1 --username "$POSTGRES_USER" <<-EOSQL
-\tCREATE USER $name WITH SUPERUSER PASSWORD 'superuser';
+\tCREATE USER $name WITH SUPERUSER CREATEROLE REPLICATION PASSWORD 'superuser';
 \tCREATE DATABASE $name OWNER $name;
 \tEOSQL
 }
@@ -183,7 +184,9 @@ def test_postgres_runs_its_init_files(tmp_path: Path, trusted: bool) -> None:
             assert connection.execute("table fruit").fetchall() == [("a;\\!",), ("pear",), ("'",)]
             assert connection.execute("show max_connections").fetchall() == [("33",)]
         with psycopg.connect(f"postgresql://a:superuser@127.0.0.1:{port}/shop") as connection:
-            powerful = connection.execute("select rolname from pg_roles where rolsuper or rolcreaterole order by 1")
+            powerful = connection.execute(
+                "select rolname from pg_roles where rolsuper or rolcreaterole or rolreplication order by 1"
+            )
             assert [name for (name,) in powerful] == (["a", "b", "postgres"] if trusted else ["quorate_admin"])
         with pytest.raises(psycopg.OperationalError, match="rejects"):
             psycopg.connect(f"postgresql://quorate_admin@127.0.0.1:{port}/shop")

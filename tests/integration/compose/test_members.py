@@ -136,7 +136,7 @@ def test_no_path_variable_or_switch_of_the_file_reaches_this_machine(load: Load,
         c: {{image: zookeeper, environment: [ZOO_DATA_LOG_DIR={tmp_path}/X]}}
         d:
           image: apache/kafka
-          environment: [KAFKA_METADATA_LOG_DIR={tmp_path}/X, PYTHONPATH={tmp_path}/X]
+          environment: [KAFKA_METADATA_LOG_DIR={tmp_path}/X, PYTHONPATH={tmp_path}/X, 'KAFKA_A B={tmp_path}/X']
           volumes: [/var/run/docker.sock:/var/run/docker.sock]
     """)
     for member in found.values():
@@ -205,6 +205,13 @@ def test_what_needs_a_permission(load: Load, services: str, content: str, place:
 def test_a_refusal_has_the_line_and_a_way_out(load: Load, rest: str, line: int, message: str) -> None:
     with pytest.raises(ConfigError, match=f"compose.yml:{line}: a: .*{message}.*--compose-skip a$"):
         load(f"a:\n  {rest}")
+
+
+def test_zookeeper_takes_its_users_from_kafkas_login_module(load: Load) -> None:
+    jaas = 'Server { org.apache.kafka.common.security.plain.PlainLoginModule required user_a="b"; };'
+    option = "JVMFLAGS=-Djava.security.auth.login.config=/j"
+    found = load(f"a: {{image: zookeeper, volumes: ['./j:/j'], environment: [{option}]}}", {"j": jaas})["a"]
+    assert f"java.security.auth.login.config={found.folder}/root/j" in lines(found, "zoo.cfg")
 
 
 def test_a_cycle_is_refused(load: Load) -> None:

@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="a setting that replaces the one from the file or the variables (may be repeated)",
     )
-    # `--compose` passes what an image would create (kafka.config.first_start).
+    # `--compose` passes what an image would create (node.kafka.first_start).
     parser.add_argument("--first-start", help=argparse.SUPPRESS)
     strict_config.add_argument(parser)
     parser.add_argument(
@@ -78,7 +78,8 @@ class _Source:
         else:
             self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
             if arguments.first_start:
-                from quorate.kafka.config import first_start, variables
+                from quorate.kafka.config import variables
+                from quorate.node.kafka import first_start
 
                 first = first_start.read(arguments.first_start)
                 self.cluster_id, self.scram_users = first.cluster_id, first.scram_users

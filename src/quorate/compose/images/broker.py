@@ -3,23 +3,24 @@
 import re
 from collections.abc import Mapping, Sequence
 from functools import cached_property
+from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.kafka import PLAIN_MODULE
-from quorate.cluster.services.table import jaas_module, properties_file
+from quorate.cluster.services.table import jaas_module
 from quorate.common.address import join_host_port
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.server import Home, Server
 from quorate.compose.shell import Call
-from quorate.kafka.config import java_options, parser, providers, supported, variables, zookeeper_mode
-from quorate.kafka.config.first_start import FirstStart
+from quorate.kafka.config import bitnami, java_options, parser, providers, supported, variables, zookeeper_mode
 from quorate.kafka.config.listeners import ADVERTISED, CONTROLLER_NAMES, LISTENERS, PROTOCOL_MAP, PROTOCOLS, VOTERS
 from quorate.kafka.config.server import PLAINTEXT, Listener, ServerConfig
+from quorate.node.kafka.first_start import FirstStart
 from quorate.runtime.net.container import MACHINE
 
 _LOCAL: Final = ("localhost", MACHINE, "::1")
@@ -60,7 +61,7 @@ class Broker(Server):
         if self.id is None:
             self.id = min(set(range(first_id, first_id + len(quorum))) - taken)
         elif self.id in taken:
-            raise self.container.place.error(f"another broker of its cluster has the id {self.id}; give it its own")
+            raise self.container.origin.error(f"another broker of its cluster has the id {self.id}; give it its own")
 
     @cached_property
     def quorum_password(self) -> str:
@@ -95,7 +96,7 @@ class Broker(Server):
         config = self._check(environment)
         self._advertise(config)
         self.container.notices += config.warnings
-        file = home.write("server.properties", properties_file({key: self.get(key) for key in self.settings}))
+        file = home.write_properties("server.properties", {key: self.get(key) for key in self.settings})
         first_start = home.write("first-start.json", self.first_start.encode())
         command = launcher.quorate("kafka", file, "--first-start", first_start)
         ports = {each.name: each.port for each in config.listeners}
@@ -110,10 +111,10 @@ class Broker(Server):
 
     def _move_paths(self, home: Home) -> None:
         if providers.PROVIDERS in self.settings:
-            place, _ = self.container.locate(self.settings[providers.PROVIDERS].error(""))
-            self.container.require(Permission.FILES, "config providers would read this machine's files", place)
+            origin, _ = self.container.locate(self.settings[providers.PROVIDERS].error(""))
+            self.container.require(Permission.FILES, "config providers would read this machine's files", origin)
         count = self.get("log.dirs").strip(", ").count(",") + 1
-        uses_tls = "SSL" in f"{self.get(LISTENERS)} {self.get(PROTOCOL_MAP)}".upper()
+        uses_tls = any(protocol.endswith("SSL") for protocol in bitnami.protocols_of(self.settings).values())
         for key, setting in list(self.settings.items()):
             value = setting.value.strip()
             if key in supported.FOLDER_SETTINGS:
@@ -121,7 +122,7 @@ class Broker(Server):
             elif value and key.endswith(supported.FILE_SETTINGS):
                 self.put(key, home.copy(value) if uses_tls else "")
             elif value and key.endswith(supported.URL_SETTINGS) and not re.match("https?://", value):
-                self.put(key, "file://" + home.copy(value.removeprefix("file:")))
+                self.put(key, Path(home.copy(value.removeprefix("file:"))).as_uri())
         folders = ["data", *(f"data-{number}" for number in range(2, count + 1))]
         self.put("log.dirs", ",".join(map(home.path, folders)))
 
@@ -146,8 +147,9 @@ class Broker(Server):
         entries, network = [], self.container.network
         for listener in config.listeners:
             written = host, port = listener.advertised or (listener.host, listener.port)
-            is_in_certificate = listener.protocol.endswith("SSL") and host.lower() in network.hosts
-            if host not in _LOCAL and not is_in_certificate:
+            is_in_certificate = listener.protocol.endswith("SSL") and (host in _LOCAL or host.lower() in network.hosts)
+            is_reachable = host in _LOCAL and bool(network.published or network.address == MACHINE)
+            if not is_reachable and not is_in_certificate:
                 is_for_brokers = listener.name == config.inter_broker_listener and len(config.voters) > 1
                 if network.published.get(port) == listener.port and not is_for_brokers and config.controller:
                     host = MACHINE

@@ -105,8 +105,8 @@ class Consul(Server):
                 del values[key]
                 container.notices.append(f"{key} is off, because scripts would run here; {Permission.PROGRAMS.hint}")
             elif key in keys.DEFINITIONS and _names_program(_plain(value)):
-                place, _ = container.locate(value.error(""))
-                container.require(Permission.PROGRAMS, f"one of the {key} would run a program on this machine", place)
+                origin, _ = container.locate(value.error(""))
+                container.require(Permission.PROGRAMS, f"one of the {key} would run a program on this machine", origin)
 
 
 class _Settings(sources.Settings):

@@ -16,9 +16,18 @@ from quorate.compose.images.zookeeper import ZooKeeper
 from quorate.compose.network import DOCKER_HOST
 from quorate.compose.server import Server
 from quorate.compose.shell import Call
-from quorate.kafka.config import bitnami, parser, script_variables, security, supported, variables, zookeeper_mode
-from quorate.kafka.config.first_start import FirstStart
+from quorate.kafka.config import (
+    bitnami,
+    java_options,
+    parser,
+    script_variables,
+    security,
+    supported,
+    variables,
+    zookeeper_mode,
+)
 from quorate.kafka.config.server import InitialTopic, ScramUser
+from quorate.node.kafka.first_start import FirstStart
 
 _BASE_FILES: Final = {
     "wurstmeister": "/opt/kafka/config/server.properties",
@@ -39,6 +48,11 @@ _CONFLUENT_LOCAL: Final = {
     "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
 }
 """The variables that the image confluent-local sets."""
+_BITNAMI_LOGINS: Final = {
+    "KAFKA_CLIENT_USERS": "user",
+    **{f"KAFKA_{name}": "bitnami" for name in ("CLIENT_PASSWORDS", "INTER_BROKER_PASSWORD", "CONTROLLER_PASSWORD")},
+}
+"""The well-known defaults of Bitnami's image. Quorate's own image lacks them, because it listens beyond loopback."""
 _SCRAM: Final = re.compile(r"(SCRAM-SHA-\d+)=\[([^\]]*)\]")
 
 
@@ -73,6 +87,11 @@ class Kafka(Broker):
             # Elsewhere, Quorate refuses these. As in Kafka, a test's broker accepts unsigned tokens in spite of them.
             for key in [key for key in self.settings if "sasl.oauthbearer.expected." in key]:
                 self.ignored.add(self.settings.pop(key), "has no effect on unsigned tokens")
+        # A broker cannot secure its znodes, so one that should is translated, and has none.
+        self._secures_znodes = False
+        for key, off in zookeeper_mode.SECURITY.items():
+            self._secures_znodes |= self.get(key, off).lower() != off
+            self.settings.pop(key, None)
         self._zookeeper = None
         if zookeeper_mode.is_used(self.settings):
             self._zookeeper = zookeeper_mode.ZooKeeperSettings(self.settings, IgnoredSettings())
@@ -88,6 +107,8 @@ class Kafka(Broker):
         found = (_CONFLUENT_LOCAL if "confluent-local" in container.image else {}) | container.environment
         if "debezium" in container.image and not found.keys() & {"ZOOKEEPER_CONNECT", "KAFKA_ZOOKEEPER_CONNECT"}:
             found = _debezium_kraft(found) | found
+        if "bitnami" in container.image and "SASL_" in str(found) and java_options.JAAS_FILE not in str(found):
+            found = _BITNAMI_LOGINS | found
         inside = found.get("KAFKA_PORT", "")
         port = str(container.published(int(inside) if inside.isdecimal() else 9092) or inside or 9092)
         if not found.keys() & {"KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"} and "wurstmeister" in container.image:
@@ -114,7 +135,7 @@ class Kafka(Broker):
         """Take over the cluster id, the users and the topics that the start script creates."""
         credentials = _SCRAM.findall(" ".join(call.arguments))
         if (call.program == "kafka-configs" and not credentials) or "--delete" in call.arguments:
-            raise self.container.command_place.error(f"{call.program} is not run; call it from your tests instead")
+            raise self.container.command_origin.error(f"{call.program} is not run; call it from your tests instead")
         for mechanism, text in credentials:
             fields = dict(re.findall(r'(\w+)="?([^,"]*)', text))
             name = fields.get("name") or call.values("--entity-name")[0]
@@ -148,7 +169,7 @@ class Kafka(Broker):
         ensemble = self._ensemble(servers)
         brokers = [each for each in servers if isinstance(each, Kafka) and each._ensemble(servers) & ensemble]
         reachable = {each.container.network.address for each in servers if isinstance(each, ZooKeeper) and each.is_open}
-        if len(brokers) == 1 and any(address in reachable for address, _ in ensemble):
+        if len(brokers) == 1 and not self._secures_znodes and any(address in reachable for address, _ in ensemble):
             self.id = self._zookeeper.generated_id if self.id is None else self.id
             return
         self.container.notices.append("it runs in KRaft mode, and stores nothing in ZooKeeper")

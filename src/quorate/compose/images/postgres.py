@@ -15,7 +15,7 @@ from quorate.compose.images.postgres_init import ADMIN, RestrictedInit, identifi
 from quorate.compose.server import Home, NotAServerError, Server, is_on
 from quorate.compose.shell import Call, Shell
 from quorate.compose.shell_syntax import UnsupportedError
-from quorate.compose.text import Place
+from quorate.compose.text import Origin
 from quorate.errors import ConfigError
 
 _INIT_FOLDER: Final = "/docker-entrypoint-initdb.d"
@@ -58,16 +58,16 @@ class Postgres(Server):
             self._trusts = True
         if self._variable("INITDB_ARGS"):
             container.notices.append("POSTGRES_INITDB_ARGS has no effect; the encoding is UTF8, and the locale is C")
-        self._settings: dict[str, tuple[str, Place]] = {}
+        self._settings: dict[str, tuple[str, Origin]] = {}
         if level := "logical" if "debezium" in container.image else self._variable("WAL_LEVEL"):
-            self._settings["wal_level"] = level, container.place
+            self._settings["wal_level"] = level, container.origin
         options = dict(self._options(start.arguments + self._variable("EXTRA_FLAGS").split()))
         if path := options.get("config_file"):
             for number, line in enumerate(container.files.read_text(path).splitlines(), 1):
                 if match := _LINE.match(line):
                     value = match[3] or (match[2] or "").replace("''", "'")
-                    self._settings[match[1].lower()] = value, container.files.place(path, number)
-        self._settings |= {name: (value, container.command_place) for name, value in options.items()}
+                    self._settings[match[1].lower()] = value, container.files.origin(path, number)
+        self._settings |= {name: (value, container.command_origin) for name, value in options.items()}
 
     def _variable(self, *names: str) -> str:
         """Return the first of some variables that is set, directly or through a file."""
@@ -90,7 +90,7 @@ class Postgres(Server):
             elif option in _SHORT_OPTIONS:
                 yield _SHORT_OPTIONS[option], value
             else:
-                raise self.container.command_place.error(f"the option {word} is not read, expected -c NAME=VALUE")
+                raise self.container.command_origin.error(f"the option {word} is not read, expected -c NAME=VALUE")
 
     def member(self, home: Home) -> MemberSpec:
         container = self.container
@@ -125,14 +125,14 @@ class Postgres(Server):
 
     def _checked_settings(self) -> dict[str, str]:
         found = {}
-        for name, (value, place) in self._settings.items():
+        for name, (value, origin) in self._settings.items():
             if name.startswith("ssl") and value not in ("off", "false", ""):
-                raise place.error(f"{name}: PostgreSQL's TLS is not supported; remove it in a second --compose file")
+                raise origin.error(f"{name}: PostgreSQL's TLS is not supported; remove it in a second --compose file")
             if name in ("hba_file", "ident_file"):
                 self.container.notices.append(f"{name} has no effect")
             if not _OWN.fullmatch(name) and not name.startswith("ssl"):
                 if not postgres.is_safe(name, value):
-                    self.container.require(Permission.PROGRAMS, f"the setting {name} is not known to be safe", place)
+                    self.container.require(Permission.PROGRAMS, f"the setting {name} is not known to be safe", origin)
                 found[name] = value
         return found
 
@@ -155,7 +155,7 @@ class Postgres(Server):
         """Yield the SQL that a script would give to psql and createdb."""
         container = self.container
         variables = {**container.environment, "POSTGRES_USER": self._user, "POSTGRES_DB": self._database}
-        shell = Shell(container.files, variables, {}, "psql|createdb", container.files.place(path, 1))
+        shell = Shell(container.files, variables, {}, "psql|createdb", container.files.origin(path, 1))
         try:
             shell.run([path])
         except UnsupportedError as what:

@@ -4,7 +4,8 @@ Two parties could do that for them:
 
 * The server, for a superuser. So the files run in sessions of an ordinary user, who also stays one afterwards, because
   the files may have left triggers behind. Before version 16, the right to create roles leads to all other rights. So
-  plain statements about roles are taken out, and ``ADMIN`` runs them before any other.
+  plain statements about roles are taken out, and ``ADMIN`` runs them before any other. No role may replicate,
+  because a replication slot names a library.
 * psql, through a meta-command. So psql gets each statement in hexadecimal, for ``\gexec``. If this module splits a file
   in another way than psql would, the result is a syntax error and never a meta-command.
 
@@ -19,9 +20,10 @@ from quorate.errors import ConfigError
 
 ADMIN: Final = "quorate_admin"
 """The superuser. It cannot log in once the server is serving."""
-_BLANK: Final = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/|;)*+", re.DOTALL)
+_BLANK: Final = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/|;)*", re.DOTALL)
 _STATEMENT: Final = re.compile(
-    r"""(?:--[^\n]*|/\*.*?\*/|[eE]'(?:\\.|''|[^'])*+'|'[^']*'|"[^"]*"|\$(\w*)\$.*?\$\1\$|\w[\w$]*|[^;\\])*""", re.DOTALL
+    r"""(?:--[^\n]*|/\*.*?\*/|[eE]'(?:\\.|''|[^'\\])*'|'[^']*'|"[^"]*"|\$(\w*)\$.*?\$\1\$|\w[\w$]*|[^;\\])*""",
+    re.DOTALL,
 )
 _NAME: Final = r'(?:\w+|"[\w .@-]+")'
 _CONNECT: Final = re.compile(r"""\\c(?:onnect)?\s+["']?(\w[\w.-]*)["']?[\s;]*(--.*)?""", re.ASCII)
@@ -32,7 +34,7 @@ _ROLE: Final = re.compile(
     r"(?:\s+(?:WITH|ENCRYPTED|(?:NO)?(?:LOGIN|CREATEDB|INHERIT|BYPASSRLS|REPLICATION|SUPERUSER|CREATEROLE)"
     r"|CONNECTION LIMIT -?\d+|PASSWORD\s+'[^'\\]*'))*\s*"
 )
-_UNSAFE_ATTRIBUTE: Final = re.compile(r"""(?i)('[^']*'|"[^"]*")|\b(?:SUPERUSER|CREATEROLE)\b""")
+_UNSAFE_ATTRIBUTE: Final = re.compile(r"""(?i)('[^']*'|"[^"]*")|\b(?:SUPERUSER|CREATEROLE|REPLICATION)\b""")
 
 
 def identifier(name: str) -> str:
@@ -52,7 +54,7 @@ class RestrictedInit:
         owner, literal = identifier(user), password.replace("'", "''")
         self._setup = [
             "set standard_conforming_strings = on",
-            f"create role {owner} login createdb replication bypassrls password '{literal}'",
+            f"create role {owner} login createdb bypassrls password '{literal}'",
             f"grant pg_monitor, pg_signal_backend to {owner}",
             f"alter database postgres owner to {owner}",
         ]
@@ -96,7 +98,7 @@ class RestrictedInit:
         if role := _ROLE.fullmatch(statement):
             self._setup.append(_UNSAFE_ATTRIBUTE.sub(lambda match: match[1] or "", statement))
             if role["verb"].upper() == "CREATE":
-                self._setup.append(f"grant {role['name']} to {identifier(self._user)}")
+                self._setup.append(f"grant {role['name']} to {identifier(self._user)} with admin option")
             return "", end
         if _COPY.fullmatch(statement):
             # Either psql stops at an error, or it sends all lines up to the first end marker as data.

@@ -18,7 +18,7 @@ from quorate.compose.files import Permission
 from quorate.compose.images import bitnami_redis
 from quorate.compose.server import Home, NotAServerError, Server
 from quorate.compose.shell import Call
-from quorate.compose.text import Place
+from quorate.compose.text import Origin
 from quorate.errors import ConfigError
 from quorate.runtime.net.container import MACHINE
 from quorate.sentinel.config import directives
@@ -39,7 +39,7 @@ class _Directive(NamedTuple):
 
     name: str
     values: list[str]
-    place: Place
+    origin: Origin
 
 
 class Redis(Server):
@@ -57,13 +57,13 @@ class Redis(Server):
         self._lines: list[_Directive] = []
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
-                self._add(words, container.place_of(words[-1]))
+                self._add(words, container.origin_of(words[-1]))
             arguments += shlex.split(container.environment.get("REDIS_EXTRA_FLAGS", ""))
         for image, variable in (("valkey", "VALKEY_EXTRA_FLAGS"), ("redis-stack", "REDIS_ARGS")):
             if image in container.image:
                 arguments += shlex.split(container.environment.get(variable, ""))
         for words in _command_line(arguments):
-            self._add(words, container.command_place)
+            self._add(words, container.command_origin)
         if self._get("cluster-enabled").lower() == "yes":
             raise NotAServerError("Redis Cluster")
         self._port = int(self._get("port", "26379" if is_sentinel else "6379"))
@@ -71,20 +71,20 @@ class Redis(Server):
         if not self._port and not self._tls_port:
             raise NotAServerError("it listens only on a unix socket")
 
-    def _add(self, words: list[str], place: Place, depth: int = 0) -> None:
+    def _add(self, words: list[str], origin: Origin, depth: int = 0) -> None:
         length = 2 if words[0].lower() == "sentinel" else 1
         name = " ".join(words[:length]).lower()
         if not re.fullmatch(r"(sentinel )?[\w.-]+", name):
-            raise place.error("expected the name of a directive")
+            raise origin.error("expected the name of a directive")
         if name != "include":
-            self._lines.append(_Directive(name, words[length:], place))
+            self._lines.append(_Directive(name, words[length:], origin))
             return
         files, path = self.container.files, words[1]
         if depth > _MAX_INCLUDES or not files.is_file(path):
-            raise place.error(f"{path} is not in the container, or includes itself; mount it from the project")
+            raise origin.error(f"{path} is not in the container, or includes itself; mount it from the project")
         for number, line in enumerate(files.read_text(path).splitlines(), 1):
             if line.strip() and not line.strip().startswith("#"):
-                self._add(split_args.words(line), files.place(path, number), depth + 1)
+                self._add(split_args.words(line), files.origin(path, number), depth + 1)
 
     def _get(self, name: str, default: str = "") -> str:
         return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
@@ -101,9 +101,9 @@ class Redis(Server):
         if name in directives.OUTPUTS or _MANAGED.fullmatch(name):
             return False
         if name in directives.PROGRAMS:
-            container.require(Permission.PROGRAMS, f"{name} would run code on this machine", line.place)
+            container.require(Permission.PROGRAMS, f"{name} would run code on this machine", line.origin)
         elif name.split()[0] not in directives.KNOWN and name != "rename-command":
-            container.require(Permission.PROGRAMS, f"the directive {name} is not known to be safe", line.place)
+            container.require(Permission.PROGRAMS, f"the directive {name} is not known to be safe", line.origin)
         elif name in directives.PROGRAM_SWITCHES and Permission.PROGRAMS not in container.project.permissions:
             if line.values != [directives.PROGRAM_SWITCHES[name]]:
                 container.notices.append(f"{name} keeps its safe default; {Permission.PROGRAMS.hint}")
@@ -117,24 +117,24 @@ class Redis(Server):
             position = 1 if name.startswith("sentinel ") else 0
             values[position] = values[position] and home.copy(values[position])
         elif name in ("replicaof", "slaveof") and values != ["no", "one"]:
-            values = self._master(values, line.place)
+            values = self._master(values, line.origin)
         elif name == "sentinel monitor":
-            values[1:-1] = self._master(values[1:-1], line.place)
+            values[1:-1] = self._master(values[1:-1], line.origin)
         return line._replace(values=values)
 
-    def _master(self, written: list[str], place: Place) -> list[str]:
+    def _master(self, written: list[str], origin: Origin) -> list[str]:
         """Return the address and the port of a data server. A host outside the network stands for this machine."""
         if len(written) != 2 or not written[1].isdecimal():
-            raise place.error(f"expected the master's host and port, found {' '.join(written)!r}")
+            raise origin.error(f"expected the master's host and port, found {' '.join(written)!r}")
         network = self.container.network
         address = network.address_of(written[0])
-        wanted = (address if network.contains(address) else MACHINE, int(written[1]))
+        master = (address if network.contains(address) else MACHINE, int(written[1]))
         for each in self.servers:
             if isinstance(each, Redis) and each.service == "redis":
                 for port in (each._port, each._tls_port):
-                    if wanted in each.container.network.listening(port):
+                    if master in each.container.network.listening(port):
                         return [each.container.network.address, str(port)]
-        raise place.error(f"no Redis of this file listens at {':'.join(written)}; name the master's service and port")
+        raise origin.error(f"no Redis of this file listens at {':'.join(written)}; name the master's service and port")
 
     def _text(self, own: dict[str, str]) -> str:
         lines = [f"{each.name} {split_args.joined(each.values or [''])}\n" for each in self._lines]
@@ -151,8 +151,8 @@ class Redis(Server):
         try:
             masters = sentinel_file.load(file).config.masters
         except ConfigError as error:
-            places = {number: each.place for number, each in enumerate(self._lines, 1)}
-            raise places.get(error.line or 0, self.container.place).error(error.reason) from None
+            origins = {number: each.origin for number, each in enumerate(self._lines, 1)}
+            raise origins.get(error.line or 0, self.container.origin).error(error.reason) from None
         member = home.member(launcher.quorate("sentinel", file), self._ports("client"), self._port or self._tls_port)
         return member._replace(master_name=next(iter(masters), ""))
 

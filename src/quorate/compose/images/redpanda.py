@@ -57,7 +57,7 @@ class Redpanda(Broker):
                 flags[name] = f"{flags[name]},{value}" if name in flags else value
         for key, value in found.items():
             if (_SECURITY.fullmatch(key) and value and value != "false") or "'sasl'" in str(value):
-                raise container.command_place.error(f"Redpanda's {key} is not translated; use an image of Kafka")
+                raise container.command_origin.error(f"Redpanda's {key} is not translated; use an image of Kafka")
         self.id = int(found.pop("node_id")) if "node_id" in found else None
         seeds = re.findall(r"([^,:]+)(?::\d+)?", flags.get("seeds", ""))
         seeds += [each.get("host", each)["address"] for each in found.pop("seed_servers", None) or ()]

@@ -6,13 +6,17 @@ from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.services.table import properties_file
+from quorate.cluster.services.table import jaas_module
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.compose.container import Container
-from quorate.compose.server import Home, Server
+from quorate.compose.files import Mount
+from quorate.compose.server import Home, Server, is_on
 from quorate.compose.shell import Call
-from quorate.zookeeper.config import environment, parser
+from quorate.security import jaas
+from quorate.zookeeper.config import environment, parser, sasl
 
+_PREFIXES: Final = re.compile(rf"^({re.escape(parser.PREFIX)})+")
+_JAAS: Final = "/opt/bitnami/zookeeper/conf/zoo_jaas.conf"
 _WORDS: Final = "4lw.commands.whitelist"
 
 
@@ -35,7 +39,7 @@ class ZooKeeper(Server):
             # The image of ZooKeeper 3.4 always writes a clientPort.
             settings.append(my_id._replace(key="clientPort", value=variables.get("ZOO_PORT") or "2181"))
         self._config = parser.from_settings(settings, file, files.read, files.is_file, ignored, my_id)
-        self._settings = {each.key.removeprefix(parser.PREFIX): each.value.strip() for each in settings}
+        self._settings = {_PREFIXES.sub("", each.key): each.value.strip() for each in settings}
         self.id = self._config.my_id
         container.notices += self._config.warnings
 
@@ -73,7 +77,7 @@ class ZooKeeper(Server):
         if config.myself and not config.standalone:
             ports |= {"quorum": config.myself.quorum.port, "election": config.myself.election.port}
         home.write("myid", f"{config.my_id}\n")
-        file = home.write("zoo.cfg", properties_file(settings))
+        file = home.write_properties("zoo.cfg", settings)
         return home.member(launcher.quorate("zookeeper", file), ports, ports["client"])
 
     @classmethod
@@ -82,10 +86,26 @@ class ZooKeeper(Server):
 
 
 def _variables(container: Container) -> dict[str, str]:
-    variables = container.environment
+    variables = dict(container.environment)
+    if "bitnami" in container.image and is_on(variables.get("ZOO_ENABLE_AUTH", "")):
+        _add_bitnami_users(container, variables)
     if re.search(r"(wurstmeister|debezium)/", container.image):
         # These images read none of the other images' variables.
         variables = {name: value for name, value in variables.items() if name in JAVA_OPTIONS}
     if re.search(r"wurstmeister/|zookeeper:3\.4", container.image):
         variables = {"ZOO_4LW_COMMANDS_WHITELIST": "*", **variables}  # ZooKeeper 3.4 allows them by default.
     return {"ZOO_CONF_DIR": "/conf", **variables}
+
+
+def _add_bitnami_users(container: Container, variables: dict[str, str]) -> None:
+    """Replace the variables for logins by the JAAS file that the image writes. Clients may still be anonymous."""
+    names = re.findall(r"[^,;\s]+", variables.pop("ZOO_SERVER_USERS", ""))
+    passwords = re.findall(r"[^,;\s]+", variables.pop("ZOO_SERVER_PASSWORDS", ""))
+    users = {f"user_{name}": password for name, password in zip(names, passwords, strict=True)}
+    if not container.files.is_file(_JAAS):
+        text = f"Server {{ {jaas_module(jaas.DIGEST, users)} }};"
+        container.files.mount(_JAAS, Mount(text.encode(), container.origin))
+    for name in ("ZOO_ENABLE_AUTH", "ZOO_CLIENT_USER", "ZOO_CLIENT_PASSWORD", "ALLOW_ANONYMOUS_LOGIN"):
+        variables.pop(name, None)
+    variables["ZOO_CFG_authProvider_1"] = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
+    variables["JVMFLAGS"] = f"-D{sasl.FILE}={_JAAS} {variables.get('JVMFLAGS', '')}"

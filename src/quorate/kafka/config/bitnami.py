@@ -153,7 +153,7 @@ class Variables:
         self._add(found, self._initial_controllers(found))
         if self.mounted_file:
             return self._scram_users(found) if self._creates_users else []
-        protocols = _protocols(found)
+        protocols = protocols_of(found)
         implied: list[Setting] = []
         for marker, variables in (
             ("SSL", ("KAFKA_CERTIFICATE_PASSWORD", "KAFKA_TLS_CLIENT_AUTH", "KAFKA_TLS_TYPE")),
@@ -290,7 +290,7 @@ class Variables:
         return [ScramUser(*key, password) for key, password in passwords.items()]
 
 
-def _protocols(found: Mapping[str, Setting]) -> dict[str, str]:
+def protocols_of(found: Mapping[str, Setting]) -> dict[str, str]:
     """Return the security protocol of each listener that this node opens or connects to."""
     names = [entry.partition(":")[0] for entry in _split(_text(found, LISTENERS).upper())]
     entries = (entry.rpartition(":") for entry in _text(found, PROTOCOL_MAP).upper().split(","))

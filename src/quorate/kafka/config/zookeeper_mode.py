@@ -28,7 +28,7 @@ _SUGGESTED_PORT = 9593
 """The controllers' port in ``kraft_variables``. Compose files often use the usual 9093 for a broker listener."""
 _SERVER = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?")
 _CHROOT = re.compile(r"(/(?!\.\.?(/|$))[!-.0-~]+)*")
-_SECURITY = {"zookeeper.set.acl": "false", "zookeeper.ssl.client.enable": "false", "zookeeper.protocol": "plaintext"}
+SECURITY = {"zookeeper.set.acl": "false", "zookeeper.ssl.client.enable": "false", "zookeeper.protocol": "plaintext"}
 """The settings that secure the access to ZooKeeper, each with its only supported value. The last one is Bitnami's."""
 _INT_MAX = (1 << 31) - 1
 
@@ -87,7 +87,7 @@ class ZooKeeperSettings:
         self._found = dict(found)
         self.connect = self._found.pop(CONNECT)
         self.servers, self.chroot = _parse_connect(self.connect)
-        for key, supported in _SECURITY.items():
+        for key, supported in SECURITY.items():
             setting = self._found.pop(key, None)
             if setting is not None and setting.value.lower() not in ("", supported):
                 raise setting.error(

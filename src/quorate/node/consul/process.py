@@ -38,6 +38,7 @@ from quorate.node.ports import open_ports
 from quorate.node.ports.dns_listener import DnsListener
 from quorate.node.ports.http_server import create_http_server, default_policy_header
 from quorate.runtime import loop
+from quorate.runtime.net import container
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
@@ -48,6 +49,9 @@ log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT: Final = 30 * SECOND
 """Longer than an attempt to leave the cluster."""
+_JOIN_WAIT: Final = 10 * SECOND
+"""The time for which a compose file's client agent delays the tests until it has a server."""
+_JOIN_POLL: Final = SECOND // 20
 _NO_SERVER: Final = "this client agent has no server that accepts it. Check the servers, retry_join and its log"
 
 
@@ -138,10 +142,16 @@ class AgentProcess:
         env.advanced.append(self.agent.age)
         env.cache_resets.append(self.agent.cache.clear)
         if not config.server:
-            env.report_role("client")
+            self._report_client(env.now() + (_JOIN_WAIT if container.current() and config.retry_join else 0))
         elif env.manager is not None:
             # A server reports its role itself, but must not make a unit wait for the other servers.
             env.manager.ready()
+
+    def _report_client(self, deadline: int) -> None:
+        if self._env.now() >= deadline or self.agent.link.pool.healthy:
+            self._env.report_role("client")
+        else:
+            self._env.call_at(self._env.now() + _JOIN_POLL, lambda: self._report_client(deadline))
 
     def _accept(self) -> Handler:
         return self._intercept(self._http.accept())

@@ -1,4 +1,4 @@
-"""What a container image creates for a new node, besides its settings. ``quorate kafka --first-start`` reads it."""
+"""The state that a container image creates for a new node. ``quorate kafka --first-start`` reads it."""
 
 import json
 from dataclasses import asdict, dataclass, field
