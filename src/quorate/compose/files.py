@@ -113,7 +113,7 @@ class Files:
     def find(self, path: str) -> Mount:
         """Return the origin of a path, by the innermost mount that contains it."""
         full_path = PurePosixPath(self.absolute(path))
-        for target in (full_path, *requested.parents):
+        for target in (full_path, *full_path.parents):
             mount = self._mounts.get(str(target))
             if mount is not None and target == full_path:
                 return mount
