@@ -3,6 +3,7 @@
 import argparse
 import re
 import socket
+import sys
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -13,6 +14,7 @@ from quorate.cluster.description import Producer
 from quorate.cluster.services import HOST, SERVICES, default_services
 from quorate.cluster.services.table import ANY_HOST
 from quorate.common.address import is_host_port
+from quorate.common.text_table import printable
 from quorate.ensembles.producer import Ensembles
 from quorate.ensembles.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.errors import UsageError
@@ -67,6 +69,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help=f"put a proxy with faults per request in front of running servers of {', '.join(_PROXIED)}, and start "
         "only the services that --services names (may be repeated)",
+    )
+    parser.add_argument(
+        "--compose",
+        metavar="FILE",
+        action=ReplaceServices,
+        default=[],
+        help="start this compose file's servers, except those of --services and --upstream (may be repeated)",
+    )
+    parser.add_argument(
+        "--compose-skip", metavar="NAME,…", action="append", default=[], help="leave out these services of the file"
+    )
+    parser.add_argument(
+        "--compose-allow",
+        choices=("files", "programs"),
+        action="append",
+        default=[],
+        help="let the file read outside its project, or run programs",
     )
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
@@ -127,7 +146,30 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def producers(arguments: argparse.Namespace) -> list[Producer]:
     """Check the options, hide the secrets among them, and return the producers of the members. Raises UsageError."""
-    return [_ensembles(arguments)]
+    if not arguments.compose:
+        return [_ensembles(arguments)]
+    if arguments.services or arguments.upstream:
+        ensembles = _ensembles(arguments)
+        return [ensembles, _composition(arguments, services(arguments))]
+    for name in ("nodes", "set", "unset", "security", "port", "port_base", "standard_ports", "bind", "advertise"):
+        if getattr(arguments, name) not in (None, False, [], HOST):
+            option = f"--{name.replace('_', '-')}"
+            raise UsageError(f"{option} applies only to --services; change a container in a second --compose file")
+    return [_composition(arguments, ())]
+
+
+def _composition(arguments: argparse.Namespace, replaced: Collection[str]) -> Producer:
+    # Imported on demand, to keep start-up fast.
+    from pathlib import Path
+
+    from quorate.compose.composition import Composition
+    from quorate.compose.files import Permission
+
+    skipped = [name for names in arguments.compose_skip for name in names.split(",")]
+    permissions = [Permission(name) for name in arguments.compose_allow]
+    composition = Composition([Path(each) for each in arguments.compose], permissions, skipped, replaced)
+    sys.stderr.writelines(f"quorate: {printable(line)}\n" for line in composition.report)
+    return composition
 
 
 def _ensembles(arguments: argparse.Namespace) -> Ensembles:

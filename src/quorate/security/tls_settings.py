@@ -88,3 +88,10 @@ def openssl_suite(name: str) -> str:
     if not cipher.endswith("POLY1305"):
         parts.append(match["hash"])
     return "-".join([part for part in parts if part])
+
+
+WEAK_CERTIFICATES = "QUORATE_CONTAINER_WEAK_CERTIFICATES"
+"""The variable with which a compose file's broker, which listens only on loopback, accepts old test certificates.
+
+Java accepts SHA-1 and short keys, and OpenSSL does not. The versions and ciphers of TLS stay the same.
+"""

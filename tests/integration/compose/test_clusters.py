@@ -99,6 +99,7 @@ COPY public.fruit (name) FROM stdin;
 pear
 \.
 insert into fruit values (E'\'')"""
+CACHE = "services: {cache: {image: redis, ports: ['$P0:6379']}}"
 TOPICS = """
 services:
   kafka: {image: apache/kafka, environment: {KAFKA_ADVERTISED_LISTENERS: "PLAINTEXT://kafka:9092"}}
@@ -205,3 +206,17 @@ def test_the_command_gets_the_topics_of_an_init_job(tmp_path: Path) -> None:
     write(tmp_path, {"compose.yml": TOPICS})
     done = quorate(tmp_path, "run", "--compose=compose.yml", "--", sys.executable, "-c", CLIENT)
     assert done.stdout == "3\n", done.stderr
+
+
+def test_a_fault_rule_applies_at_a_published_port(tmp_path: Path) -> None:
+    port, *_ = write(tmp_path, {"compose.yml": CACHE})
+    with running(tmp_path, "--faults"), redis.Redis(port=port) as client:
+        assert quorate(tmp_path, "fault", "add", "redis", "error", "SET", "--error=READONLY").returncode == 0
+        with pytest.raises(redis.ReadOnlyError):
+            client.set("fruit", "pear")
+
+
+def test_explore_does_not_share_the_published_ports(tmp_path: Path) -> None:
+    write(tmp_path, {"compose.yml": CACHE})
+    done = quorate(tmp_path, "explore", "--compose=compose.yml", "--jobs=2", "--", "true")
+    assert "only one run at a time" in done.stderr

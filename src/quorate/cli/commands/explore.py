@@ -78,7 +78,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _jobs(arguments: argparse.Namespace) -> int:
     """Return the number of jobs. Most of a run is waiting, but runs that share servers or ports cannot overlap."""
-    names = ("upstream", "reset", "port", "port_base", "standard_ports")
+    names = ("compose", "upstream", "reset", "port", "port_base", "standard_ports")
     shared = [name for name in names if getattr(arguments, name)]
     if arguments.jobs is None:
         return 1 if shared else min(8, 2 * syscalls.cpu_count())

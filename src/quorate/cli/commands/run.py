@@ -46,21 +46,10 @@ class _Topic(NamedTuple):
     name: str
     partitions: int | None
     replication_factor: int | None
-    config: dict[str, str] | None = None
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [OPTION …] -- COMMAND [ARGUMENT …]"
-    parser.add_argument(
-        "--compose",
-        metavar="FILE",
-        action=up_options.ReplaceServices,
-        default=[],
-        help="take the services, ports, settings and topics from this compose file; the other options override it",
-    )
-    parser.add_argument(
-        "--compose-ignore", metavar="NAME,…", default="", help="run without these parts of the compose file"
-    )
     parser.add_argument(
         "--topic",
         metavar="NAME[:PARTITIONS[:REPLICAS]]",
@@ -159,13 +148,6 @@ def _check_rules(data_dir: str) -> int:
 
 def describe(arguments: argparse.Namespace) -> ClusterDescription:
     """Check the options, hide the secrets among them, and return the cluster to start. Raises UsageError."""
-    if arguments.compose:
-        from quorate.cli import compose
-
-        for each in compose.apply(arguments, report):
-            config = {"cleanup.policy": each.cleanup_policy} if each.cleanup_policy else None
-            if all(topic.name != each.name for topic in arguments.topic):
-                arguments.topic = [*arguments.topic, _Topic(each.name, each.partitions, each.replicas, config)]
     description = ClusterDescription(
         up_options.producers(arguments),
         arguments.data_dir or "",

@@ -22,6 +22,7 @@ from quorate.kafka.config.listeners import ADVERTISED, CONTROLLER_NAMES, LISTENE
 from quorate.kafka.config.server import PLAINTEXT, Listener, ServerConfig
 from quorate.node.kafka.first_start import FirstStart
 from quorate.runtime.net.container import MACHINE
+from quorate.security.tls_settings import WEAK_CERTIFICATES
 
 _LOCAL: Final = ("localhost", MACHINE, "::1")
 _QUORUM: Final = "QUORUM"
@@ -92,7 +93,7 @@ class Broker(Server):
         if not home.stage.safeguards and not self.get("quorate.safeguards"):
             self.put("quorate.safeguards", "false")
         self._move_paths(home)
-        environment = {"KAFKA_OPTS": self._java_options(home)}
+        environment = {"KAFKA_OPTS": self._java_options(home), WEAK_CERTIFICATES: "1"}
         config = self._check(environment)
         self._advertise(config)
         self.container.notices += config.warnings

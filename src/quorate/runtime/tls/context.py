@@ -15,8 +15,7 @@ from typing import Any, Protocol
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.runtime.net import container
-from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
+from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, WEAK_CERTIFICATES, PemFiles
 
 _log = logging.getLogger(__name__)
 
@@ -86,9 +85,7 @@ class Tls:
 
         def filled() -> ssl.SSLContext:
             context = make()
-            if container.current():
-                # Projects keep old test certificates, for example with SHA-1, which Java accepts and OpenSSL does not.
-                # A compose file's member listens only on loopback. Its versions and ciphers stay the same.
+            if os.environ.get(WEAK_CERTIFICATES):
                 with suppress(ssl.SSLError):  # There may be only the ciphers of TLS 1.3.
                     context.set_ciphers(":".join([*(each["name"] for each in context.get_ciphers()), "@SECLEVEL=0"]))
             self._source.load(context)
