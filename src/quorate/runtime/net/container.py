@@ -35,7 +35,7 @@ _TRIES: Final = 1000
 
 
 class ContainerNetwork(NamedTuple):
-    """What one container sees of the network."""
+    """The network as one container sees it."""
 
     address: str
     """Its own loopback address."""
