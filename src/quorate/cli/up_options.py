@@ -147,6 +147,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def producers(arguments: argparse.Namespace) -> list[Producer]:
     """Check the options, hide the secrets among them, and return the producers of the members. Raises UsageError."""
     if not arguments.compose:
+        if arguments.compose_skip or arguments.compose_allow:
+            raise UsageError("--compose-skip and --compose-allow have no effect without --compose FILE")
         return [_ensembles(arguments)]
     if arguments.services or arguments.upstream:
         ensembles = _ensembles(arguments)

@@ -31,12 +31,6 @@ class RoleProbe(NamedTuple):
 def _role_probe(member: MemberSpec) -> RoleProbe:
     service = secured_probes(SERVICES[member.service], member.credentials)
 
-    if member.container and (context := service.probes[0].tls):
-        import ssl
-
-        # A project's certificate need not name the member's address.
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-
     def role(response: bytes) -> str:
         if member.container and (b"-NOAUTH" in response or b"-NOPERM" in response):
             return "running"  # The users of a compose file need not include one that may ask for the role.

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from quorate.cluster.control_client import ClusterError, ControlClient, SupervisorTimeoutError
 from quorate.cluster.data_dir import MARKER
+from quorate.cluster.messages import MemberStatus
 from quorate.errors import UsageError
 
 VARIABLE = "QUORATE_DATA_DIR"
@@ -35,6 +36,8 @@ class RunningCluster(NamedTuple):
     """Each member's ``host:port``, by endpoint: zookeeper, kv, consul, eureka, sentinel, redis or kafka."""
     credentials: Mapping[str, Mapping[str, str]]
     """The client credentials by service and by address, as in ``Access.credentials``."""
+    without_clients: Sequence[MemberStatus]
+    """The members that have no endpoint, such as Kafka's dedicated controllers."""
 
     def addresses(self, endpoint: str) -> Sequence[str]:
         """Return the ``host:port`` of each member. Raises UsageError if the cluster does not have the endpoint."""
@@ -134,6 +137,7 @@ def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
             if not any_user and control.owner != os.geteuid():
                 return None
             found = control.describe()
+            without_clients = [member for member in control.members() if not member.address]
         # A copy of a running cluster's directory names the control socket of the original.
         if not os.path.samefile(found.data_dir, data_dir):
             return None
@@ -141,4 +145,4 @@ def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
         raise
     except (UsageError, ClusterError, OSError):
         return None
-    return RunningCluster(found.data_dir, control.path, found.endpoints, found.credentials)
+    return RunningCluster(found.data_dir, control.path, found.endpoints, found.credentials, without_clients)

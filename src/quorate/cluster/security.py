@@ -13,11 +13,14 @@ The table ``sentinel`` applies to the Redis servers too.
 
 import re
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
 from quorate.errors import ConfigError
+
+if TYPE_CHECKING:
+    import ssl
 
 _SASL = ("kafka", "zookeeper")
 _USER = re.compile(r"[\w.-]+", re.ASCII)
@@ -95,13 +98,23 @@ def secured_options(
     return options._replace(security=found, certificates=generate(options.host, options.host_ip))
 
 
+def tls_context(credentials: Mapping[str, str]) -> "ssl.SSLContext | None":
+    """Return a client's context for a member with these ``Service.credentials``, or None if it does not use TLS."""
+    if "ca" not in credentials:
+        return None
+    import ssl
+
+    from quorate.runtime.tls.context import client_context
+
+    context = client_context(credentials["ca"], credentials.get("certificate", ""), credentials.get("key", ""))
+    if "unverified" in credentials:
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:
     """Return ``service`` with probes that use TLS and log in, as ``credentials`` (``Service.credentials``) require."""
-    context = None
-    if "ca" in credentials:
-        from quorate.runtime.tls.context import client_context
-
-        context = client_context(credentials["ca"], credentials.get("certificate", ""), credentials.get("key", ""))
+    context = tls_context(credentials)
     login = service.login if credentials.get("password") else None
     if login and login.anonymous_status and credentials.get("mechanism", "PLAIN") != "PLAIN":
         service, login = service._replace(status=login.anonymous_status), None

@@ -240,7 +240,11 @@ class Broker:
             self._cluster_time,
             creator,
         )
-        self._initial_topics = InitialTopicCreator(env, metadata.controllers, config.initial_topics)
+        self._initial_topics = InitialTopicCreator(
+            env, metadata.controllers, config.initial_topics, lambda: self._confirm(self._initial_topics_arrived)
+        )
+        self.awaits_initial_topics = bool(config.initial_topics)
+        """True until this broker's metadata has the topics that it creates at its start."""
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
         clients = MetadataApis(config, metadata, creator)
@@ -387,6 +391,10 @@ class Broker:
         self._initial_topics.start()
         self.connections.serve()
         self._node._ready()
+
+    def _initial_topics_arrived(self, _: int) -> None:
+        self.awaits_initial_topics = False
+        self._node.changed()
 
     def _confirm(self, done: Callable[[int], None]) -> None:
         """Call ``done`` as ``BrokerLifecycleManager.confirm`` does, once all logs have the settings of that image."""

@@ -8,12 +8,12 @@ from typing import ClassVar, Final, Protocol, TypeVar
 
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.security import tls_context
 from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.faults.request_log import LoggedRequest
 from quorate.runtime.process.sd_notify import PROXY
-from quorate.runtime.tls.context import client_context
 from quorate.testing.blocking_client import TIMEOUT, BlockingClient
 from quorate.testing.faults import RequestFaults
 from quorate.testing.specs import Spec
@@ -167,7 +167,7 @@ class Service:
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Return a new context for clients, or None if the service does not use TLS."""
-        return client_context(self.ca_file, self.certificate_file or "", self.key_file or "") if self.ca_file else None
+        return tls_context(self._credentials)
 
     @property
     def _key_store(self) -> str | None:
@@ -274,6 +274,9 @@ class Service:
 
     def _prepare(self) -> None:
         """Finish the start, once all members are serving."""
+
+    def _prepare_containers(self) -> None:
+        """Replace ``_prepare`` for containers, which need not form one ensemble."""
 
 
 class HostsService(Service):

@@ -1,11 +1,12 @@
 """The real Redis or Valkey servers of a test cluster, and the sentinels that monitor them."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, ClassVar, Final
 
+from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -103,12 +104,13 @@ class SentinelService(_RespService):
             views = self._views()
             # Unless a partition prevents it, wait for all sentinels, because a client may ask any of them.
             partitioned = any(row.lost for row in self._control.members())
-            if not partitioned and len({view[b"port"] for view in views}) > 1:
+            if not partitioned and len({_address(view) for view in views}) > 1:
                 return None
-            named = Counter(view[b"port"] for view in views if b"down" not in view[b"flags"])
-            for server in self.redis:
-                if 2 * named[str(server.ports["server"]).encode()] > len(self.members) and server.role == "master":
-                    return server
+            named = [_address(view) for view in views if b"down" not in view[b"flags"]]
+            for server in self._control.members("redis"):
+                votes = sum(_listens_at(server, *address) for address in named)
+                if 2 * votes > len(self.members) and server.role == "master":
+                    return self.redis[server.number]
             return None
 
         return wait_for(agreed, "the sentinels did not agree on a running master")
@@ -157,15 +159,50 @@ class SentinelService(_RespService):
         def ready() -> bool:
             return [(int(view[b"num-other-sentinels"]), int(view[b"num-slaves"])) for view in self._views()] == expected
 
+        self._discover(ready)
+
+    def _prepare_containers(self) -> None:
+        """Wait likewise. Each sentinel may monitor its own masters, so the servers say what it must discover."""
+        replicas: Counter[tuple[str, int]] = Counter()
+        for address in self.redis.addresses:
+            role, *master = self.redis._command(address, "ROLE")
+            if role == b"slave":
+                replicas[master[0].decode(), master[1]] += 1
+
+        def ready() -> bool:
+            replies = [self._command(address, "SENTINEL", "MASTERS") for address in self.addresses]
+            views = [_mapping(master) for reply in replies for master in reply]
+            monitors = Counter((view[b"name"], _address(view)) for view in views)
+            return all(
+                int(view[b"num-other-sentinels"]) + 1 >= monitors[view[b"name"], _address(view)]
+                and int(view[b"num-slaves"]) >= replicas[_address(view)]
+                for view in views
+                if b"down" not in view[b"flags"]
+            )
+
+        self._discover(ready)
+
+    def _discover(self, ready: Callable[[], bool]) -> None:
         # With the usual periods, discovery takes up to ten seconds.
         usual = _mapping(self._command(self.addresses[0], "SENTINEL", "DEBUG"))
-        self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD // MILLISECOND))
-        wait_for(ready, "the sentinels did not discover each other and the replicas")
-        self._set_periods({name: int(usual[name.encode()]) for name in _PERIODS})
+        try:
+            self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD // MILLISECOND))
+            wait_for(ready, "the sentinels did not discover each other and the replicas")
+        finally:
+            self._set_periods({name: int(usual[name.encode()]) for name in _PERIODS})
 
     def _set_periods(self, periods: dict[str, int]) -> None:
         for address in self.addresses:
             self._command(address, "SENTINEL", "DEBUG", *(str(word) for pair in periods.items() for word in pair))
+
+
+def _address(view: dict[bytes, bytes]) -> tuple[str, int]:
+    return view[b"ip"].decode(), int(view[b"port"])
+
+
+def _listens_at(server: MemberStatus, host: str, port: int) -> bool:
+    """Containers differ by address. Other servers differ by port, and may be advertised under any address."""
+    return port in server.ports.values() and (host == server.host or not server.container)
 
 
 def _mapping(reply: list[bytes]) -> dict[bytes, bytes]:

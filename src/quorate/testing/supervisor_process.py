@@ -11,6 +11,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.fork_server import Request, remove_remains
 from quorate.cluster.services import SERVICES
+from quorate.errors import QuorateError
 from quorate.testing import fork_client
 from quorate.testing.parts import ServiceSet
 from quorate.testing.specs import Spec
@@ -72,10 +73,15 @@ class SupervisorProcess:
                 # Only an external program can be missing. The search raises the error that says how to install it.
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
-            # Containers need not form one ensemble, and find each other only as their own configuration says.
             in_containers = {member.service for member in parts.control.members() if member.container}
             for service in parts.all():
-                if service.name not in parts.upstream and service.name not in in_containers:
+                if service.name in in_containers:
+                    try:
+                        service._prepare_containers()
+                    except QuorateError as error:
+                        # The file's users may lack the permissions. Docker would start it nevertheless.
+                        self.warnings.append(f"warning: {service.name} may not be ready: {error}")
+                elif service.name not in parts.upstream:
                     service._prepare()
         except BaseException:
             parts.close()

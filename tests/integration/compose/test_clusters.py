@@ -92,6 +92,7 @@ function create() {
 for each in $(echo a,b | tr ',' ' '); do create $each; done
 """
 INIT_SQL = r"""\c b
+create user replication with login;
 create extension pgcrypto; -- it's trusted
 create table fruit (name text);
 do $$ begin insert into fruit values ('a;\!'); end $$;
@@ -111,8 +112,7 @@ CLIENT = """
 import os
 from confluent_kafka.admin import AdminClient
 admin = AdminClient({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]})
-while "orders" not in (topics := admin.list_topics(timeout=100).topics):
-    pass
+topics = admin.list_topics(timeout=100).topics
 print(len(topics["orders"].partitions))
 """
 

@@ -17,11 +17,13 @@ from typing import TYPE_CHECKING
 
 from quorate.cli import output, running_cluster, tls
 from quorate.cluster import discovery
+from quorate.cluster.messages import MemberStatus
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
 from quorate.cluster.verdict import SERVING, UNREACHABLE, Verdict, verdict_of
 from quorate.common.address import join_host_port
+from quorate.common.health import Health
 from quorate.common.text_table import printable, table
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.zab.configuration import parse_address
@@ -84,7 +86,7 @@ def run(arguments: argparse.Namespace) -> int:
                 raise
             time.sleep(_PAUSE / SECOND)
             continue
-        _probe_all(members, arguments.timeout, context)
+        _probe_all([member for member in members if member.port], arguments.timeout, context)
         verdicts = _verdicts(members, arguments.members_only, discovered=not explicit_members)
         is_last = time.monotonic() >= until
         if not arguments.members_only and (is_last or all(verdict.green for verdict in verdicts.values())):
@@ -111,7 +113,7 @@ def _try_clients(
     members: "list[_Member]", verdicts: dict[str, Verdict], timeout: float, context: "ssl.SSLContext | None"
 ) -> None:
     """Try a client of each member whose service is green, and add the failures to ``verdicts``."""
-    tried = [member for member in members if verdicts[member.service.name].green]
+    tried = [member for member in members if member.port and verdicts[member.service.name].green]
     if not tried:
         return
     from quorate.inspection.client_path import ClientTarget, try_clients
@@ -140,7 +142,7 @@ def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool)
     verdicts = {}
     for name in SERVICES:
         own = [member for member in members if member.service.name == name]
-        if evidence := {member.shown: member.service.evidence(member.responses[name]) for member in own}:
+        if evidence := {member.shown: member.evidence() for member in own}:
             verdicts[name] = verdict_of(evidence, members_only=members_only or (no_failover and name == "sentinel"))
     return verdicts
 
@@ -163,7 +165,7 @@ def _discovered(data_dir: str | None) -> "list[_Member]":
         for address in cluster.endpoints.get(next(iter(service.endpoints)), ()):
             credentials = cluster.credentials.get(address, {})
             members.append(_Member(*_address(address), (secured_probes(service, credentials),), credentials))
-    return members
+    return [*members, *map(_MemberWithoutClients, cluster.without_clients)]
 
 
 class _Member:
@@ -220,6 +222,9 @@ class _Member:
     def role(self) -> str:
         return self.found[0] if self.found else ""
 
+    def evidence(self) -> Health | None:
+        return self.service.evidence(self.responses[self.service.name])
+
     def fields(self, verdict: Verdict) -> dict[str, object]:
         """Return the JSON form. ``details`` has the table's other columns."""
         problems = [problem for problem, names in verdict.problems.items() if self.shown in names]
@@ -237,6 +242,22 @@ class _Member:
             return verdict.label(self.shown, self.role), *self.found[1:]
         state = verdict.states[self.shown]
         return f"{state} ({self.reason})" if state == UNREACHABLE else state, *["-"] * len(self.service.columns)
+
+
+class _MemberWithoutClients(_Member):
+    """A member that has no port for probes. It is shown by name, with the role that it reports to the supervisor."""
+
+    def __init__(self, status: MemberStatus) -> None:
+        super().__init__(status.host, 0, (SERVICES[status.service],))
+        self._status = status
+        self.shown = status.name
+        # A Kafka node reports "controller" only while it is the active one.
+        role = "controller" if status.service == "kafka" else status.role
+        self.found = (role if status.serves else "", *["-"] * len(self.service.columns))
+
+    def evidence(self) -> Health:
+        status = self._status
+        return Health("" if status.serves else f"it is {status.role}. Start it, or read its log {status.log}")
 
 
 def _details(columns: Sequence[str], cells: Sequence[str]) -> dict[str, object]:

@@ -215,7 +215,7 @@ class Service(NamedTuple):
     """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
 
     The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
-    PostgreSQL also has ``database``.
+    PostgreSQL also has ``database``. With ``unverified``, Quorate's clients accept any certificate of the member.
     """
     login: ProbeLogin | None = None
     """None if the probes need no authentication."""

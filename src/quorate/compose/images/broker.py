@@ -98,6 +98,7 @@ class Broker(Server):
         self._advertise(config)
         self.container.notices += config.warnings
         file = home.write_properties("server.properties", {key: self.get(key) for key in self.settings})
+        self._drop_impossible_topics()
         first_start = home.write("first-start.json", self.first_start.encode())
         command = launcher.quorate("kafka", file, "--first-start", first_start)
         ports = {each.name: each.port for each in config.listeners}
@@ -109,6 +110,17 @@ class Broker(Server):
         ports["client"] = ports.pop(client.name)
         member = home.member(command, ports, client.port)
         return member._replace(environment=environment, credentials=_credentials(config, client))
+
+    def _drop_impossible_topics(self) -> None:
+        """Leave out the topics for which the start would wait forever. In Docker, only their creation fails."""
+        nodes = [each for each in self.quorum or self.servers if isinstance(each, Broker)]
+        count = sum("broker" in each.get("process.roles", "broker") for each in nodes)
+        if zookeeper_mode.is_used(self.settings):
+            count = 1
+        for topic in [each for each in self.first_start.topics if each.replicas > count]:
+            self.first_start.topics.remove(topic)
+            reason = f"it needs {topic.replicas} brokers, but the cluster has {count}"
+            self.container.notices.append(f"the topic {topic.name} is not created: {reason}")
 
     def _move_paths(self, home: Home) -> None:
         if providers.PROVIDERS in self.settings:

@@ -1,6 +1,6 @@
 """The topics of the container images' variable ``KAFKA_CREATE_TOPICS``."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from logging import getLogger
 
 from quorate.common.environment import Environment, Timer
@@ -17,9 +17,15 @@ _TEMPORARY = (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.REQUEST_TIMED_OUT,
 
 
 class InitialTopicCreator:
-    """Creates the topics that do not exist. A topic with more replicas than there are brokers waits for them."""
+    """Creates the topics that do not exist. A topic with more replicas than there are brokers waits for them.
 
-    def __init__(self, env: Environment, controllers: ControllerClient, topics: Iterable[InitialTopic]) -> None:
+    ``done`` is called when the controller has created or refused the last topic, and never if there are none.
+    """
+
+    def __init__(
+        self, env: Environment, controllers: ControllerClient, topics: Iterable[InitialTopic], done: Callable[[], None]
+    ) -> None:
+        self._done = done
         self._env = env
         self._controllers = controllers
         self._pending = {topic.name: topic for topic in topics}
@@ -45,6 +51,8 @@ class InitialTopicCreator:
             self._controllers.request(Api.CREATE_TOPICS, message, self._on_response, CONTROLLER_TIMEOUT)
 
     def _on_response(self, response: Message | KafkaError) -> None:
+        if not self._pending:
+            return  # It has been stopped.
         for row in () if isinstance(response, KafkaError) else response["topics"]:
             name, code = row["name"], row["error_code"]
             if code in _TEMPORARY:
@@ -59,6 +67,8 @@ class InitialTopicCreator:
                 log.error("cannot create topic %s: %s", name, row["error_message"])
         if self._pending:
             self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._send)
+        else:
+            self._done()
 
 
 def _entry(topic: InitialTopic) -> Message:

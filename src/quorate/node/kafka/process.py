@@ -234,7 +234,9 @@ class KafkaProcess:
     def _report_role(self) -> None:
         node = self.node
         serving = "controller" if node.metadata.leader == self._config.node_id else "broker"
-        role = ELECTING if node.quorum_problem else serving
+        # The supervisor starts its clients once it has a role, and they would create the topics with other settings.
+        awaits_topics = node.broker is not None and node.broker.awaits_initial_topics
+        role = ELECTING if node.quorum_problem or awaits_topics else serving
         if role != self._role:
             self._role = role
             self._env.report_role(role)
