@@ -8,6 +8,8 @@ Layout, version 4::
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     up.log           the output of a supervisor that was started with ``--detach``
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
+    <service>/@<c>/  the same for the container ``c``, whose number may change when its compose file is edited
+    containers.json  the containers' addresses (``compose.addresses``)
 
 A non-empty directory without the marker, or with another layout, is never modified.
 """
@@ -21,6 +23,7 @@ import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from quorate import __version__
 from quorate.cluster.member import LOG, MemberSpec
@@ -102,15 +105,27 @@ class DataFolder:
         """Return a member's directory."""
         return os.path.join(self.path, service, str(number))
 
-    def create_member(self, service: str, number: int) -> str:
+    def create_member(self, service: str, number: int, container: str = "") -> str:
         """Create a member's directory if necessary, and return it. Raises UsageError."""
-        if not os.path.exists(self._marker):
-            self.mark(())  # A later start would refuse a directory that has entries but no marker.
+        self._claim()
+        folder = member_folder(self.path, f"{service}/{number}", container)
         try:
-            os.makedirs(self.member(service, number), exist_ok=True)
+            os.makedirs(folder, exist_ok=True)
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
-        return self.member(service, number)
+        return folder
+
+    def write_file(self, name: str, text: str) -> None:
+        """Replace a file of a producer. Raises UsageError."""
+        self._claim()
+        try:
+            _replace(os.path.join(self.path, name), text)
+        except OSError as error:
+            raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
+
+    def _claim(self) -> None:
+        if not os.path.exists(self._marker):
+            self.mark(())  # A later start would refuse a directory that has entries but no marker.
 
     def install(self, members: Sequence[MemberSpec]) -> None:
         """Record the members of this start, and write their ``files``. Raises UsageError."""
@@ -340,6 +355,16 @@ class DataFolder:
         return changes
 
 
+def container_folder(path: str, service: str, container: str) -> str:
+    """Return a container's directory in the data directory ``path``."""
+    return os.path.join(path, service, f"@{quote(container, safe='')}")
+
+
+def member_folder(path: str, name: str, container: str) -> str:
+    """Return the directory of a member such as ``kafka/1``, whose container may be ""."""
+    return container_folder(path, name.partition("/")[0], container) if container else os.path.join(path, name)
+
+
 def recorded_ports(path: str) -> Ports:
     """Return the ports of a data directory without locking it. Services that were not started have no members.
 
@@ -367,7 +392,8 @@ def recorded_members(path: str) -> Mapping[str, str]:
 def log_files(path: str) -> dict[str, str]:
     """Return the logs of ``recorded_members``, by member, and as ``up`` that of a detached supervisor."""
     own = os.path.join(path, SUPERVISOR_LOG)
-    logs = {name: os.path.join(path, name, LOG) for name in recorded_members(path)}
+    members = recorded_members(path)
+    logs = {name: os.path.join(member_folder(path, name, container), LOG) for name, container in members.items()}
     return {"up": own, **logs} if os.path.exists(own) else logs
 
 

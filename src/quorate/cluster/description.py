@@ -72,9 +72,9 @@ class Site:
         """The locked data folder. It is created on first use, so that an early refusal leaves nothing behind."""
         return DataFolder(self.description.data_dir)
 
-    def folder(self, service: str, number: int) -> str:
+    def folder(self, service: str, number: int, container: str = "") -> str:
         """Create a member's directory if necessary, and return its absolute path. Raises UsageError."""
-        return os.path.abspath(self.data.create_member(service, number))
+        return os.path.abspath(self.data.create_member(service, number, container))
 
     def free_port(self) -> int:
         """Return a port of 127.0.0.1 that no other member or starting cluster gets. Raises UsageError."""

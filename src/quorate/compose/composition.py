@@ -5,13 +5,14 @@ import os
 import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.data_dir import unavailable_reason
+from quorate.cluster.data_dir import container_folder, unavailable_reason
 from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
-from quorate.compose import images
+from quorate.compose import addresses, images
 from quorate.compose.container import Build, Container, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
 from quorate.compose.files import Permission, Project, project_folder
@@ -20,7 +21,7 @@ from quorate.compose.server import Home, NotAServerError, Server, Stage, trial_s
 from quorate.compose.shell import Call, Shell
 from quorate.compose.shell_syntax import UnsupportedError
 from quorate.errors import ConfigError, UsageError
-from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE, allocate_addresses
+from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE
 
 _INSTALLERS: Final = r"wget|curl|tar|unzip|pip3?|confluent-hub|(user|group)(add|mod)|add(user|group)|ln|locale-gen"
 """The commands with which Dockerfiles add tools. If a server needs one of their files, that is an error later."""
@@ -77,7 +78,12 @@ class Composition:
     def members(self, site: Site) -> list[MemberSpec]:
         """Return one member for each container. Raises UsageError."""
         description = site.description
-        servers = self._servers(allocate_addresses(len(self._replicas), os.path.abspath(description.data_dir)))
+        assigned = addresses.assign(site, [replica.name for replica in self._replicas])
+        servers = self._servers([assigned[replica.name] for replica in self._replicas])
+        removed = assigned.keys() - {replica.name for replica in self._replicas} - self._left_out.keys()
+        for server in servers:
+            _refuse_renamed(server, removed, description.data_dir)
+            server.recall(container_folder(description.data_dir, server.service, server.container.name))
         stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards)
         members = self._members(servers, stage)
         for server, member in zip(servers, members, strict=True):
@@ -113,17 +119,17 @@ class Composition:
         jobs: list[tuple[Definition, Call]] = []
         for replica in self._replicas:
             try:
-                servers.append(self._server(replica, network))
+                servers += self._servers_of(replica, network)
             except NotAServerError as reason:
                 self._left_out[replica.definition.name] = str(reason)
                 jobs += [(replica.definition, call) for call in reason.calls]
         for definition, call in jobs:
             with _refusing(definition):
                 if any(server.accept(call) for server in servers):
-                    self._left_out[definition.name] = "the broker creates its topics; the rest of it is not run"
+                    self._left_out[definition.name] = "the broker creates its topics and users; the rest of it is not run"
         return servers
 
-    def _server(self, replica: ServiceReplica, network: Network) -> Server:
+    def _servers_of(self, replica: ServiceReplica, network: Network) -> list[Server]:
         definition = replica.definition
         with _refusing(definition):
             try:
@@ -131,7 +137,7 @@ class Composition:
             except ConfigError as error:
                 # This is usually an application, whose Dockerfile does not matter.
                 raise NotAServerError(error.reason) from None
-            image = images.find(build.image)
+            image = images.find(build.image) or images.running(build.command(definition.keys))
             if image is None:
                 raise NotAServerError(build.image or "it names no image")
             if definition.errors:
@@ -144,20 +150,22 @@ class Composition:
             container.files.working_dir = image.server.WORKING_DIR
             _build(container, build)
             container.configure(definition.keys, self._document.shared_files)
-            server = _start(container, image.server)
-        if server.service in self._replaced:
-            raise NotAServerError(f"the options provide {server.service}")
-        return server
+            servers = _start(container, image.server)
+        if wanted := [server for server in servers if server.service not in self._replaced]:
+            return wanted
+        raise NotAServerError(f"the options provide {servers[0].service}")
 
     def _members(self, servers: Sequence[Server], stage: Stage) -> list[MemberSpec]:
         definitions = {replica.name: replica.definition for replica in self._replicas}
-        for server in servers:
-            with _refusing(definitions[server.container.name], server.container):
-                server.meet(servers)
+        # Generated ids follow this order. Unlike that of the file, it is the same at each start.
+        oldest_first = sorted(servers, key=lambda server: IPv4Address(server.container.network.address))
+        for server in oldest_first:
+            with _refusing(definitions[server.container.replica], server.container):
+                server.meet(oldest_first)
         members: list[MemberSpec] = []
         owners: dict[tuple[str, int], str] = {}
         for server in servers:
-            with _refusing(definitions[server.container.name], server.container):
+            with _refusing(definitions[server.container.replica], server.container):
                 member = server.member(Home(server, _number(server, members), stage))
                 for address in _listening(member):
                     if owners.setdefault(address, member.container) != member.container:
@@ -167,10 +175,11 @@ class Composition:
 
     def _report(self, servers: Sequence[Server], members: Sequence[MemberSpec]) -> Iterator[str]:
         notices: dict[str, list[str]] = {}
+        listening = {address for member in members for address in _listening(member)}
         for server, member in zip(servers, members, strict=True):
             published = server.container.network.published
             opened = [str(port) for port in published if (MACHINE, port) in _listening(member)]
-            closed = [str(port) for port in published if str(port) not in opened]
+            closed = [str(port) for port in published if (MACHINE, port) not in listening]
             yield f"starting {member.container} as {member.name}" + (f" on port {', '.join(opened)}" if opened else "")
             if closed:
                 server.container.notices.append(f"nothing listens on port {', '.join(closed)}")
@@ -219,8 +228,8 @@ def _build(container: Container, build: Build) -> None:
         container.notices += [f"`{call.program}` in its Dockerfile is not run" for call in shell.calls]
 
 
-def _start(container: Container, kind: type[Server]) -> Server:
-    """Return the server that a container's command starts. Raises NotAServerError for a client or an init job."""
+def _start(container: Container, kind: type[Server]) -> list[Server]:
+    """Return the servers that a container's command starts. Raises NotAServerError for a client or an init job."""
     words, origin = container.entrypoint + container.command, container.command_origin
     if not container.entrypoint and words and " " in words[0]:
         words = words[0].split() + words[1:]
@@ -239,14 +248,28 @@ def _start(container: Container, kind: type[Server]) -> Server:
     calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
     if not calls:
         raise NotAServerError("it runs a script or a client", shell.calls)
-    if len(calls) > 1:
+    if len(calls) > 1 and not kind.SHARES_CONTAINER:
         raise origin.error(f"its script starts {len(calls)} servers; give each one its own service")
     tools = [call for call in shell.calls if re.fullmatch(kind.TOOLS, call.program)]
     for call in shell.calls:
         if call not in calls + tools:
             container.notices.append(f"`{' '.join([call.program, *call.arguments[:2]])}` in its script is not run")
-    container.environment = calls[0].environment
-    return kind(container, calls[0], tools)
+    if len(calls) > CONTAINERS_MAX:
+        raise origin.error(f"its script starts {len(calls)} servers, expected at most {CONTAINERS_MAX}")
+    return [kind(container.process(number, call.environment), call, tools) for number, call in enumerate(calls, 1)]
+
+
+def _refuse_renamed(server: Server, removed: Collection[str], data_dir: str) -> None:
+    """Raise ConfigError if a server would start empty, although the data of a ``removed`` container may be its own."""
+    name = server.container.name
+    new = container_folder(data_dir, server.service, name)
+    for other in sorted(removed):
+        old = container_folder(data_dir, server.service, other)
+        if os.path.exists(old) and not os.path.exists(new):
+            raise server.container.origin.error(
+                f"{name} is new, and the file no longer has {other}; to keep its data, rename {old} to {new}; "
+                "otherwise delete it, or name another folder with --data-dir"
+            )
 
 
 def _number(server: Server, members: Sequence[MemberSpec]) -> int:

@@ -30,7 +30,7 @@ class NotAServerError(Exception):
 class Stage(NamedTuple):
     """The part of ``cluster.description.Site`` that containers need. A trial run has its own."""
 
-    folder: Callable[[str, int], str]
+    folder: Callable[[str, int, str], str]
     free_port: Callable[[], int]
     temporary: bool = True
     safeguards: bool = False
@@ -49,7 +49,7 @@ class Home:
     def __init__(self, server: "Server", number: int, stage: Stage) -> None:
         self.stage = stage
         self.number = number
-        self.folder = stage.folder(server.service, number)
+        self.folder = stage.folder(server.service, number, server.container.name)
         self._server = server
         self._files = server.container.files
         self._written: dict[Path, bytes] = {}
@@ -116,6 +116,8 @@ class Server(ABC):
     """A pattern that shows that a script starts the server, even if the script cannot be evaluated."""
     TOOLS: ClassVar[str] = ""
     """A pattern for its other programs that a start script may call."""
+    SHARES_CONTAINER: ClassVar[bool] = False
+    """Whether one script may start several servers, because each call has its own configuration."""
     WORKING_DIR: ClassVar[str] = "/"
     service: str
     id: int | None = None
@@ -133,6 +135,10 @@ class Server(ABC):
     def accept(self, call: Call) -> bool:
         """Take over a call of an init job, if that is possible and it is meant for this server."""
         return False
+
+    def recall(self, folder: str) -> None:
+        """Read what the last start has left in the member's folder, which may not exist. This precedes ``meet``."""
+        return
 
     def meet(self, servers: Sequence["Server"]) -> None:
         """Learn of all servers of the file, including this one, before any member is made."""

@@ -55,5 +55,5 @@ def _discovered(service: str, data_dir: str | None) -> str:
     with closing(ControlClient(cluster.data_dir)) as control:
         for member in control.members():
             if member.address in addresses and member.serves:
-                return os.path.join(cluster.data_dir, member.name, SERVICES[service].file)
+                return os.path.join(os.path.dirname(member.log), SERVICES[service].file)
     raise QuorateError(f"no member of {service} in {cluster.data_dir} is serving; see `quorate status`")

@@ -8,6 +8,8 @@ too, because they pass that address on to clients on this machine.
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.cluster import launcher
@@ -32,6 +34,8 @@ _MANAGED: Final = re.compile(
 """The directives about the process and its addresses, which are the member's own."""
 _SOCKET: Final = "redis.sock"
 _MAX_INCLUDES: Final = 10
+_SENTINEL_FILE: Final = "sentinel.conf"
+_FOLLOWS: Final = ("replicaof", "slaveof")
 
 
 class _Directive(NamedTuple):
@@ -42,11 +46,20 @@ class _Directive(NamedTuple):
     origin: Origin
 
 
+class _Election(NamedTuple):
+    """The master that a sentinel has stored, and the directive that names the first master of that group."""
+
+    epoch: int
+    address: list[str]
+    monitor: _Directive
+
+
 class Redis(Server):
     """A data server or a sentinel, with the directives of its variables, files and options, in that order."""
 
     SIGNATURE = r"(redis|valkey)-(server|sentinel)"
     STARTS = f"{SIGNATURE}|redis-stack-server|run"
+    SHARES_CONTAINER = True
     WORKING_DIR = "/data"
 
     def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
@@ -55,6 +68,7 @@ class Redis(Server):
         is_sentinel = arguments != start.arguments or "-sentinel" in f"{start.program} {container.image}"
         self.service = "sentinel" if is_sentinel else "redis"
         self._lines: list[_Directive] = []
+        self._elections: list[_Election] = []
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
                 self._add(words, container.origin_of(words[-1]))
@@ -89,6 +103,57 @@ class Redis(Server):
     def _get(self, name: str, default: str = "") -> str:
         return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
 
+    def recall(self, folder: str) -> None:
+        monitors = {each.values[0]: each for each in self._lines if each.name == "sentinel monitor"}
+        stored: dict[tuple[str, str], list[str]] = {}
+        with suppress(FileNotFoundError):
+            for line in Path(folder, _SENTINEL_FILE).read_text(errors="replace").splitlines():
+                if line.startswith(("sentinel monitor ", "sentinel config-epoch ")):
+                    _, directive, name, *values = split_args.words(line)
+                    stored[directive, name] = values
+        for name, monitor in monitors.items():
+            if ("monitor", name) in stored:
+                (epoch,) = stored.get(("config-epoch", name), ["0"])
+                self._elections.append(_Election(int(epoch), stored["monitor", name][:2], monitor))
+
+    def meet(self, servers: Sequence[Server]) -> None:
+        super().meet(servers)
+        self._group = [self.container.network.address, str(self._port or self._tls_port)]
+        """The address of the master that the file gives a data server, which may be its own."""
+        for line in self._lines:
+            if line.name in _FOLLOWS and line.values != ["no", "one"]:
+                self._group = self._master(line.values, line.origin)
+
+    def _elected(self, first: list[str]) -> list[str]:
+        """Return the address of the present master of the servers whose master in the file is ``first``.
+
+        After a failover, the file's master may lack writes, which its replicas would drop if they followed it again.
+        """
+        servers = [each for each in self.servers if isinstance(each, Redis)]
+        candidates = [first]
+        for each in servers:
+            if each._group == first:
+                candidates += [[each.container.network.address, str(port)] for port in (each._port, each._tls_port)]
+        elections = [
+            (epoch, address)
+            for each in servers
+            for epoch, address, monitor in each._elections
+            if address in candidates and each._master(monitor.values[1:-1], monitor.origin) == first
+        ]
+        return max(elections)[1] if elections else first
+
+    def _follow_elected(self) -> None:
+        """Give a data server the role that it has had since the last failover."""
+        master = self._elected(self._group)
+        if master == self._group:
+            return
+        self._lines = [each for each in self._lines if each.name not in _FOLLOWS]
+        if master[0] != self.container.network.address or int(master[1]) not in (self._port, self._tls_port):
+            self._lines.append(_Directive("replicaof", master, self.container.origin))
+            # Files often omit this for their first master, but the start waits until each replica is in sync.
+            if password := self._get("requirepass"):
+                self._lines.insert(0, _Directive("masterauth", [password], self.container.origin))
+
     def member(self, home: Home) -> MemberSpec:
         self._lines = [self._moved(each, home) for each in self._lines if self._is_passed_on(each)]
         own = {"dir": home.folder, "protected-mode": "no"}
@@ -116,10 +181,10 @@ class Redis(Server):
         if name in directives.FILES or name in directives.PROGRAMS:
             position = 1 if name.startswith("sentinel ") else 0
             values[position] = values[position] and home.copy(values[position])
-        elif name in ("replicaof", "slaveof") and values != ["no", "one"]:
+        elif name in _FOLLOWS and values != ["no", "one"]:
             values = self._master(values, line.origin)
         elif name == "sentinel monitor":
-            values[1:-1] = self._master(values[1:-1], line.origin)
+            values[1:-1] = self._elected(self._master(values[1:-1], line.origin))
         return line._replace(values=values)
 
     def _master(self, written: list[str], origin: Origin) -> list[str]:
@@ -147,7 +212,7 @@ class Redis(Server):
         own["bind"] = self.container.network.address
         if not home.stage.safeguards and not self._get("sentinel safeguards"):
             own["sentinel safeguards"] = "no"
-        file = home.write("sentinel.conf", self._text(own))
+        file = home.write(_SENTINEL_FILE, self._text(own))
         try:
             masters = sentinel_file.load(file).config.masters
         except ConfigError as error:
@@ -157,6 +222,7 @@ class Redis(Server):
         return member._replace(master_name=next(iter(masters), ""))
 
     def _data_server(self, home: Home, own: dict[str, str]) -> MemberSpec:
+        self._follow_elected()
         address, port = self.container.network.address, self._port or self._tls_port
         announced = self._tls_port if self._get("tls-replication") == "yes" else port
         own |= {"port": "0", "unixsocket": _SOCKET}
@@ -179,6 +245,7 @@ class Redis(Server):
         if not self._port:
             found |= {"certificate": self._get("tls-cert-file"), "key": self._get("tls-key-file")}
             found["ca"] = self._get("tls-ca-cert-file") or found["certificate"]
+            found["unverified"] = "yes"  # A project's certificate need not name the member's loopback address.
         return {name: value for name, value in found.items() if value}
 
 

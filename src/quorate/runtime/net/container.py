@@ -97,10 +97,11 @@ def source_for(address: str) -> tuple[str, int] | None:
     return (network.address, 0) if network is not None and network.contains(address) else None
 
 
-def allocate_addresses(count: int, seed: str) -> list[str]:
+def allocate_addresses(count: int, seed: str, required_subnet: str = "") -> list[str]:
     """Reserve ``count`` loopback addresses of one subnet until this process exits.
 
-    The same ``seed`` gives the same addresses, unless another cluster has them.
+    The same ``seed`` gives the same addresses, unless another cluster has them. ``required_subnet``, such as
+    ``127.5.6``, is the one that a data folder has used before.
 
     Raises:
         UsageError: There are too many containers, or the system lacks the addresses, as macOS does by default.
@@ -108,12 +109,18 @@ def allocate_addresses(count: int, seed: str) -> list[str]:
     if count > CONTAINERS_MAX:
         raise UsageError(f"expected at most {CONTAINERS_MAX} containers, found {count}")
     preferred = zlib.crc32(os.fsencode(seed))
-    subnets = [_SUBNETS[(preferred + attempt) % len(_SUBNETS)] for attempt in range(_TRIES)]
+    numbers = [_SUBNETS[(preferred + attempt) % len(_SUBNETS)] for attempt in range(_TRIES)]
     # The first subnet is the one that the error asks the user to create.
-    for subnet in [*subnets, _SUBNETS[0]]:
-        gateway, *addresses = [f"127.{subnet >> 8}.{subnet & 255}.{number}" for number in range(1, count + 2)]
+    subnets = [f"127.{number >> 8}.{number & 255}" for number in [*numbers, _SUBNETS[0]]]
+    for subnet in [required_subnet] if required_subnet else subnets:
+        gateway, *addresses = [f"{subnet}.{number}" for number in range(1, count + 2)]
         if _reserve(gateway):
             return addresses
+    if required_subnet:
+        raise UsageError(
+            f"the data folder cannot be started: another cluster has its addresses {required_subnet}.*, or this machine"
+            " lacks them; stop any copy of the folder, or name another folder with --data-dir"
+        )
     raise UsageError(
         "each container needs a loopback address, and none is free; on macOS, add them with: "
         f"for n in $(seq {count + 1}); do sudo ifconfig lo0 alias 127.1.0.$n up; done"
