@@ -8,17 +8,17 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.cluster.member import MemberSpec
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.compose.container import Container
 from quorate.compose.images.broker import Broker
 from quorate.compose.images.zookeeper import ZooKeeper
 from quorate.compose.network import DOCKER_HOST
-from quorate.compose.server import Server
+from quorate.compose.server import Home, Server
 from quorate.compose.shell import Call
 from quorate.kafka.config import (
     bitnami,
-    java_options,
     parser,
     script_variables,
     security,
@@ -26,6 +26,7 @@ from quorate.kafka.config import (
     variables,
     zookeeper_mode,
 )
+from quorate.kafka.config.listeners import VOTERS
 from quorate.kafka.config.server import InitialTopic, ScramUser
 from quorate.node.kafka.first_start import FirstStart
 
@@ -34,25 +35,6 @@ _BASE_FILES: Final = {
     "apache": "/etc/kafka/docker/server.properties",
 }
 """The file of an image's default settings, which a mount may replace."""
-_CONFLUENT_LOCAL: Final = {
-    "KAFKA_NODE_ID": "1",
-    "KAFKA_PROCESS_ROLES": "broker,controller",
-    "KAFKA_LISTENERS": "PLAINTEXT://localhost:29092,CONTROLLER://localhost:29093,PLAINTEXT_HOST://0.0.0.0:9092",
-    "KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://localhost:29092,PLAINTEXT_HOST://localhost:9092",
-    "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT",
-    "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
-    "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@localhost:29093",
-    "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": "1",
-    "KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR": "1",
-    "KAFKA_TRANSACTION_STATE_LOG_MIN_ISR": "1",
-    "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
-}
-"""The variables that the image confluent-local sets."""
-_BITNAMI_LOGINS: Final = {
-    "KAFKA_CLIENT_USERS": "user",
-    **{f"KAFKA_{name}": "bitnami" for name in ("CLIENT_PASSWORDS", "INTER_BROKER_PASSWORD", "CONTROLLER_PASSWORD")},
-}
-"""The well-known defaults of Bitnami's image. Quorate's own image lacks them, because it listens beyond loopback."""
 _SCRAM: Final = re.compile(r"(SCRAM-SHA-\d+)=\[([^\]]*)\]")
 
 
@@ -104,11 +86,7 @@ class Kafka(Broker):
     def _variables(self) -> dict[str, str]:
         """Return the variables, with the answers that wurstmeister's script would get from Docker."""
         container = self.container
-        found = (_CONFLUENT_LOCAL if "confluent-local" in container.image else {}) | container.environment
-        if "debezium" in container.image and not found.keys() & {"ZOOKEEPER_CONNECT", "KAFKA_ZOOKEEPER_CONNECT"}:
-            found = _debezium_kraft(found) | found
-        if "bitnami" in container.image and "SASL_" in str(found) and java_options.JAAS_FILE not in str(found):
-            found = _BITNAMI_LOGINS | found
+        found = dict(container.environment)
         inside = found.get("KAFKA_PORT", "")
         port = str(container.published(int(inside) if inside.isdecimal() else 9092) or inside or 9092)
         if not found.keys() & {"KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"} and "wurstmeister" in container.image:
@@ -126,7 +104,9 @@ class Kafka(Broker):
         servers = ",".join(call.values("--bootstrap-server", "--zookeeper"))
         address = self.container.network.address_of(servers.partition(":")[0])
         own = {self.container.network.address} | {each for each, _ in self._ensemble(())}
-        if call.program != "kafka-topics" or "--create" not in call.arguments or address not in own:
+        creates_topic = call.program == "kafka-topics" and "--create" in call.arguments
+        creates_user = call.program == "kafka-configs" and bool(_SCRAM.search(" ".join(call.arguments)))
+        if not (creates_topic or creates_user) or address not in own:
             return False
         self._apply_tool(call)
         return True
@@ -162,6 +142,19 @@ class Kafka(Broker):
                 addresses |= each.ensemble
         return {(address, self._zookeeper.chroot) for address in addresses}
 
+    def member(self, home: Home) -> MemberSpec:
+        # An init job calls one broker, but whichever controller leads first creates the users.
+        users = self.first_start.scram_users
+        for each in self.servers:
+            if isinstance(each, Kafka) and (each in self.quorum or each._voters() & self._voters()):
+                users += [user for user in each.first_start.scram_users if user not in users]
+        return super().member(home)
+
+    def _voters(self) -> set[str]:
+        """Return the addresses of the containers that are its controllers."""
+        network = self.container.network
+        return set(filter(network.contains, map(network.address_of, re.findall(r"@([^:,]+)", self.get(VOTERS)))))
+
     def meet(self, servers: Sequence[Server]) -> None:
         super().meet(servers)
         if self._zookeeper is None:
@@ -181,18 +174,3 @@ class Kafka(Broker):
             for key, setting in self.settings.items():
                 if key.endswith(".replication.factor") and setting.source == variables.SOURCE:
                     self.put(key, min(len(brokers), 3))
-
-
-def _debezium_kraft(found: dict[str, str]) -> dict[str, str]:
-    """Return the defaults of Debezium's image in KRaft mode."""
-    roles = found.get("NODE_ROLE", "combined").replace("combined", "broker,controller")
-    listeners = {"broker": "PLAINTEXT://:9092", "controller": "CONTROLLER://:9093"}
-    node_id = found.get("NODE_ID") or found.get("BROKER_ID") or "1"
-    return {
-        "KAFKA_NODE_ID": node_id,
-        "KAFKA_PROCESS_ROLES": roles,
-        "KAFKA_LISTENERS": ",".join(listeners[role] for role in roles.split(",")),
-        "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
-        "KAFKA_CONTROLLER_QUORUM_VOTERS": f"{node_id}@localhost:9093",
-        **{name: value for name, value in _CONFLUENT_LOCAL.items() if name.endswith(("_FACTOR", "_ISR"))},
-    }
