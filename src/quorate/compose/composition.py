@@ -126,7 +126,9 @@ class Composition:
         for definition, call in jobs:
             with _refusing(definition):
                 if any(server.accept(call) for server in servers):
-                    self._left_out[definition.name] = "the broker creates its topics and users; the rest of it is not run"
+                    self._left_out[definition.name] = (
+                        "the broker creates its topics and users; the rest of it is not run"
+                    )
         return servers
 
     def _servers_of(self, replica: ServiceReplica, network: Network) -> list[Server]:

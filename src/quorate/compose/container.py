@@ -1,5 +1,6 @@
 """One container of a compose file: its image, variables, command, files and published ports."""
 
+import copy
 import json
 import posixpath
 import re
@@ -36,12 +37,13 @@ class Container:
     """The state from which an image's rules produce a member.
 
     Attributes:
+        replica: The name that all servers of the container share. Each has its own ``name``.
         origin: The line with the name of its service.
         notices: One sentence for each difference from what Docker would do.
     """
 
     def __init__(self, name: str, origin: Origin, image: str, network: ContainerNetwork, project: Project) -> None:
-        self.name = name
+        self.name = self.replica = name
         self.origin = origin
         self.image = image
         self.network = network
@@ -51,6 +53,13 @@ class Container:
         self.entrypoint: list[str] = []
         self.command: list[str] = []
         self.notices: list[str] = []
+
+    def process(self, number: int, environment: dict[str, str]) -> "Container":
+        """Return the container as one of its servers sees it. They share the address, the files and the notices."""
+        view = self if number == 1 else copy.copy(self)
+        view.name = self.replica if number == 1 else f"{self.replica}.{number}"
+        view.environment = environment
+        return view
 
     def origin_of(self, text: object) -> Origin:
         """Return the line of a value from the compose file, or else that of the service."""
@@ -149,6 +158,11 @@ class Build(NamedTuple):
     instructions: list[Instruction]
     context: Path = Path()
     arguments: Mapping[str, str] = {}
+
+    def command(self, keys: Mapping[str, Any]) -> str:
+        """Return the start of the command of a service with these keys, without quotes and brackets."""
+        last = {each.keyword: re.findall(r'[^\s\[\]",]+', each.text) for each in self.instructions}
+        return " ".join(keys.get("entrypoint") or last.get("ENTRYPOINT") or keys.get("command") or last.get("CMD", []))
 
 
 def build_of(definition: Definition, project: Project) -> Build:

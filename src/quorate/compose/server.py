@@ -53,9 +53,9 @@ class Home:
         self._server = server
         self._files = server.container.files
         self._written: dict[Path, bytes] = {}
-        # A link that was left in the data folder must not lead a copy out of it.
+        # An old copy may be stale, or a link that would lead the new one out of the folder.
         root = Path(self.folder, _ROOT)
-        if root.is_symlink() or root.is_file():
+        if root.is_file():
             root.unlink()
         elif root.exists():
             shutil.rmtree(root)

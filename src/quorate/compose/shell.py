@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from quorate.compose import shell_filters
-from quorate.compose.files import Files, Mount
+from quorate.compose.files import Files, MissingFileError, Mount
 from quorate.compose.shell_syntax import (
     DOUBLE_QUOTED,
     SUBSTITUTION,
@@ -74,6 +74,14 @@ class Call(NamedTuple):
 class _Result(NamedTuple):
     output: str = ""
     succeeded: bool = True
+    unread: str = ""
+    """A printed file that only the image has. That is harmless as long as the output only goes to the log."""
+
+    def known(self) -> "_Result":
+        """Return this result for a command that depends on it. Raises MissingFileError."""
+        if self.unread:
+            raise MissingFileError(self.unread)
+        return self
 
 
 class _ExitError(Exception):
@@ -128,14 +136,17 @@ class Shell:
             self._arguments = outer
 
     def _script(self, script: Script) -> _Result:
-        output, last, skips = "", _Result(), False
+        output, unread, last, skips = "", "", _Result(), False
         for separator, command in script:
+            if separator in ("|", "||"):
+                last = last.known()
             if separator != "|":
                 skips = separator == ("||" if last.succeeded else "&&")
                 output, last = output + last.output, last._replace(output="")
             if not skips:
                 last = self._step(command, last.output)
-        return last._replace(output=output + last.output)
+                unread = unread or last.unread
+        return _Result(output + last.output, last.succeeded, unread)
 
     def _step(self, command: Node, piped: str) -> _Result:
         self._count += 1
@@ -146,7 +157,7 @@ class Shell:
             return _Result()
         if isinstance(command, If):
             calls = len(self.calls)
-            holds = self._script(command.condition).succeeded
+            holds = self._script(command.condition).known().succeeded
             if len(self.calls) > calls:
                 raise UnsupportedError(f"the result of `{self.calls[-1].program}`")
             return self._script(command.then if holds else command.otherwise)
@@ -156,7 +167,7 @@ class Shell:
             output = ""
             for value in self._expand_all(command.words):
                 self._variables[command.variable] = value
-                output += self._script(command.body).output
+                output += self._script(command.body).known().output
             return _Result(output)
         if isinstance(command, Loop):
             # A loop that only waits for another container can go, because all servers retry their connections.
@@ -177,7 +188,7 @@ class Shell:
     def _redirect(self, command: Command, result: _Result) -> _Result:
         for operator in (">", ">>"):
             if word := command.redirections.get(operator):
-                self._write("".join(self._expand(word)), result.output, append=operator == ">>")
+                self._write("".join(self._expand(word)), result.known().output, append=operator == ">>")
                 return result._replace(output="")
         return result
 
@@ -213,7 +224,7 @@ class Shell:
 
     def _substitute(self, expansion: str) -> str:
         if expansion.startswith(("$(", "`")):
-            return self._source(expansion.removeprefix("$")[1:-1], self._arguments).output.rstrip("\n")
+            return self._source(expansion.removeprefix("$")[1:-1], self._arguments).known().output.rstrip("\n")
         name = expansion.strip("${}")
         if name in ("@", "*"):
             return " ".join(self._arguments)
@@ -289,12 +300,14 @@ class Shell:
         if name in ("[", "[[", "test", "false"):
             return _Result("", self._test(arguments[:-1] if name.startswith("[") else arguments))
         if name == "!":
-            return _Result("", not self._execute(arguments, piped).succeeded)
+            return _Result("", not self._execute(arguments, piped).known().succeeded)
         if name == "eval":
             return self._source(" ".join(arguments), self._arguments)
         if name in shell_filters.FILTERS:
             return _Result(shell_filters.FILTERS[name](arguments, piped))
         operands = [word for word in arguments if not word.startswith("-")]
+        if name == "cat" and (unread := [path for path in operands if not self._files.is_file(path)]):
+            return _Result(unread=unread[0])
         hostname = self._variables.get("HOSTNAME", "")
         printers: dict[str, Callable[[], str]] = {
             "cat": lambda: "".join(map(self._files.read_text, operands)) if operands else piped,

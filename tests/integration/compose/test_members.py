@@ -190,7 +190,7 @@ def test_what_needs_a_permission(load: Load, services: str, content: str, place:
         ("image: redis\n  volumes: 3", 4, "`volumes` is invalid"),
         ("image: redis\n  command: ['${UNSET:?why}']", 4, "UNSET is required"),
         ("image: redis\n  command: sh -c 'curl x; redis-server'", 4, "uses `curl`"),
-        ("image: redis\n  command: sh -c 'redis-server & redis-server'", 4, "starts 2 servers"),
+        ("image: consul\n  command: sh -c 'consul agent & consul agent'", 4, "starts 2 servers"),
         ("image: redis\n  command: --replicaof 192.0.2.1 6379", 4, "no Redis of this file"),
         ("image: redis\n  command: --include /../etc/passwd", 4, "not in the container"),
         ("image: redis\n  command: --aclfile /etc/passwd", 4, "not in the container"),
@@ -217,3 +217,48 @@ def test_zookeeper_takes_its_users_from_kafkas_login_module(load: Load) -> None:
 def test_a_cycle_is_refused(load: Load) -> None:
     with pytest.raises(ConfigError, match=r"compose\.yml:2: .*cycle"):
         load("a: {extends: a}")
+
+
+def test_each_redis_of_one_container_is_a_member(load: Load) -> None:
+    script = "redis-server --port 7001 & redis-server --port 7002 --replicaof 127.0.0.1 7001"
+    found = load(f"a: {{image: redis, ports: ['8002:7002'], command: sh -c '{script}'}}")
+    assert found["a.2"].address == "127.0.0.1:8002"
+    assert f"replicaof {address(found['a'])} 7001" in lines(found["a.2"], "redis.conf")
+
+
+def test_an_unknown_image_is_a_server_if_its_program_is_one(load: Load) -> None:
+    services = """
+        a: {build: ., command: agent -dev}
+        b: {image: own, command: /bin/redis-server}
+        client: {build: ., command: members}
+        app: {image: own, command: app consul}
+    """
+    assert load(services, {"Dockerfile": 'FROM alpine\nENTRYPOINT ["consul"]'}).keys() == {"a", "b"}
+
+
+@pytest.mark.parametrize("use", ["cat /f > /g", "cat /f | tee /g", "A=`cat /f; echo`", "cat /f || true"])
+def test_a_file_of_the_image_can_be_logged_but_not_used(load: Load, use: str) -> None:
+    assert load("a: {image: redis, command: sh -c 'cat /f; redis-server'}")
+    with pytest.raises(ConfigError, match="/f is not in the container"):
+        load(f"a: {{image: redis, command: sh -c '{use}; redis-server'}}")
+
+
+def test_alter_system_is_checked_like_any_other_setting(load: Load) -> None:
+    services = POSTGRES + "command: -N 77, volumes: ['./f:/docker-entrypoint-initdb.d/a.sql']}"
+    member = load(services, {"f": "ALTER SYSTEM SET work_mem TO '7MB'; alter system set max_connections=5"})["a"]
+    assert re.search(r"work_mem\W+7MB", str(member.files))
+    assert re.search(r"max_connections\W+77", str(member.files))
+    with pytest.raises(ConfigError, match=r"f:2: .*programs"):
+        load(services, {"f": "\nalter system set archive_command = 'true';"})
+
+
+def test_the_users_of_an_init_job_reach_all_controllers_of_one_cluster(load: Load) -> None:
+    found = load("""
+        a: &broker {image: confluentinc/cp-kafka, environment: {KAFKA_ZOOKEEPER_CONNECT: z}}
+        b: *broker
+        c: {image: apache/kafka}
+        job:
+          image: confluentinc/cp-kafka
+          command: kafka-configs --bootstrap-server b:9092 --entity-name alice --add-config SCRAM-SHA-256=[password=x]
+    """)
+    assert [name for name in found if "alice" in str(lines(found[name], "first-start.json"))] == ["a", "b"]

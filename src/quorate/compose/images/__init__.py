@@ -34,6 +34,14 @@ IMAGES: Final = (
     Image(r"postgres(ql)?", Postgres),
     Image(r"postgis|pgvector|timescaledb(-ha)?", Postgres, "the installed PostgreSQL runs, with its own extensions"),
 )
+_PROGRAMS: Final = {"consul": "consul", Redis.SIGNATURE: "redis"}
+"""The programs that need nothing from their images but a command line, each with its usual image."""
+
+
+def running(command: str) -> Image | None:
+    """Return the entry for a command that starts with a server's program, for an image that is not in the table."""
+    program = command.partition(" ")[0].rpartition("/")[2]
+    return next((find(name) for pattern, name in _PROGRAMS.items() if re.fullmatch(pattern, program)), None)
 
 
 def find(name: str) -> Image | None:

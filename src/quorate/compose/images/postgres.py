@@ -67,7 +67,8 @@ class Postgres(Server):
                 if match := _LINE.match(line):
                     value = match[3] or (match[2] or "").replace("''", "'")
                     self._settings[match[1].lower()] = value, container.files.origin(path, number)
-        self._settings |= {name: (value, container.command_origin) for name, value in options.items()}
+        self._command_line = {name: (value, container.command_origin) for name, value in options.items()}
+        self._settings |= self._command_line
 
     def _variable(self, *names: str) -> str:
         """Return the first of some variables that is set, directly or through a file."""
@@ -97,17 +98,19 @@ class Postgres(Server):
         default_port = container.environment.get("PGPORT") or self._variable("PORT_NUMBER") or "5432"
         inside, _ = self._settings.get("port", (default_port, None))
         port = container.published(int(inside)) or home.stage.free_port()
-        scripts, settings = list(self._scripts()), self._checked_settings()
+        scripts = list(self._scripts())
         if Permission.PROGRAMS in container.project.permissions:
             texts = [(each.path, f'\\connect "{each.database}" \\\\ {each.text}') for each in scripts]
-            database = postgres.Database(self._user, self._password, self._database, settings)
+            database = postgres.Database(self._user, self._password, self._database, self._checked_settings())
         else:
             container.notices.append(f"the user {self._user} is no superuser; {Permission.PROGRAMS.hint}")
             init = RestrictedInit(self._user, self._password, self._database)
             texts = [(each.path, init.rewrite(*each)) for each in scripts]
             texts.insert(0, ("roles", init.setup()))
+            for name, (value, path, line) in init.settings.items():
+                self._settings[name] = self._command_line.get(name, (value, container.files.origin(path, line)))
             hint = f". It ran without the rights of a superuser; {Permission.PROGRAMS.hint}"
-            database = postgres.Database(ADMIN, settings=settings, init_hint=hint)
+            database = postgres.Database(ADMIN, settings=self._checked_settings(), init_hint=hint)
         files = [
             home.write(f"root/{number}/{posixpath.basename(path).removesuffix('.gz')}", text)
             for number, (path, text) in enumerate(texts)

@@ -34,6 +34,10 @@ _ROLE: Final = re.compile(
     r"(?:\s+(?:WITH|ENCRYPTED|(?:NO)?(?:LOGIN|CREATEDB|INHERIT|BYPASSRLS|REPLICATION|SUPERUSER|CREATEROLE)"
     r"|CONNECTION LIMIT -?\d+|PASSWORD\s+'[^'\\]*'))*\s*"
 )
+_ALTER_SYSTEM: Final = re.compile(
+    r"(?ai)ALTER\s+SYSTEM\s+(?:RESET\s+(?!ALL\b)(?P<reset>[\w.]+)"
+    r"|SET\s+(?P<name>[\w.]+)(?:\s*=\s*|\s+TO\s+)(?P<value>'[^'\\\r\n]*'|[\w.-]+))\s*"
+)
 _UNSAFE_ATTRIBUTE: Final = re.compile(r"""(?i)('[^']*'|"[^"]*")|\b(?:SUPERUSER|CREATEROLE|REPLICATION)\b""")
 
 
@@ -50,6 +54,8 @@ class RestrictedInit:
     """The scripts for psql that create one server's content. ``user`` and all names of databases must be plain."""
 
     def __init__(self, user: str, password: str, database: str) -> None:
+        self.settings: dict[str, tuple[str, str, int]] = {}
+        """The value, the file and the line of each ``ALTER SYSTEM``. The caller checks and applies them."""
         self._user = user
         owner, literal = identifier(user), password.replace("'", "''")
         self._setup = [
@@ -74,7 +80,8 @@ class RestrictedInit:
             replacement = ""
             if end == at:
                 try:
-                    replacement, end = self._meta_command(text, at) if text[at] == "\\" else self._statement(text, at)
+                    is_meta = text[at] == "\\"
+                    replacement, end = self._meta_command(text, at) if is_meta else self._statement(text, at, file)
                 except ConfigError as error:
                     raise ConfigError(error.reason, file, text.count("\n", 0, at) + 1) from None
             output.append(replacement + "\n" * (text.count("\n", at, end) - replacement.count("\n")))
@@ -92,11 +99,19 @@ class RestrictedInit:
             return "", at + len(line)
         raise ConfigError(f"psql's {line.split()[0]} is not known to be safe; {Permission.PROGRAMS.hint}")
 
-    def _statement(self, text: str, at: int) -> tuple[str, int]:
+    def _statement(self, text: str, at: int, file: str) -> tuple[str, int]:
         end = _end(_STATEMENT, text, at)
         statement = text[at:end]
+        if change := _ALTER_SYSTEM.fullmatch(statement):
+            name = (change["reset"] or change["name"]).lower()
+            if change["reset"] or change["value"].upper() == "DEFAULT":
+                self.settings.pop(name, None)
+            else:
+                self.settings[name] = change["value"].strip("'"), file, text.count("\n", 0, at) + 1
+            return "", end
         if role := _ROLE.fullmatch(statement):
-            self._setup.append(_UNSAFE_ATTRIBUTE.sub(lambda match: match[1] or "", statement))
+            head, attributes = statement[: role.end("name")], statement[role.end("name") :]
+            self._setup.append(head + _UNSAFE_ATTRIBUTE.sub(lambda match: match[1] or "", attributes))
             if role["verb"].upper() == "CREATE":
                 self._setup.append(f"grant {role['name']} to {identifier(self._user)} with admin option")
             return "", end
