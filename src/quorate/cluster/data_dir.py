@@ -110,7 +110,10 @@ class DataFolder:
         self._claim()
         folder = member_folder(self.path, f"{service}/{number}", container)
         try:
+            # The data folder may be a stranger's, and a start replaces what the member's directory contains.
+            _refuse_links([os.path.dirname(folder), folder])
             os.makedirs(folder, exist_ok=True)
+            _refuse_links(os.path.join(folder, name) for name in os.listdir(folder))
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
         return folder
@@ -545,9 +548,16 @@ def _owner(lock: int) -> int:
     return int(text)
 
 
+def _refuse_links(paths: Iterable[str]) -> None:
+    for path in filter(os.path.islink, paths):
+        raise UsageError(f"{path} is a symbolic link; remove it, or name another folder with --data-dir")
+
+
 def _replace(path: str, text: str) -> None:
     """Write a file so that a crash leaves either the old or the new content."""
     new = path + ".new"
+    if os.path.islink(new):
+        os.unlink(new)
     with open(new, "w", encoding="utf-8") as file:
         file.write(text)
         file.flush()

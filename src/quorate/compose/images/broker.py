@@ -146,6 +146,8 @@ class Broker(Server):
             value = setting.value
             if name in java_options.FILES:
                 value = home.copy(value.removeprefix("=").removeprefix("file:"))
+            if name == java_options.JAAS_FILE:
+                value = Path(value).as_uri()  # A space in the data folder's path would end the option.
             options.append(f"-D{name}={value}")
         return " ".join(options)
 

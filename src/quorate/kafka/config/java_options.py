@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import unquote
 
 from quorate.common import properties
 from quorate.common.settings import JAVA_OPTIONS, Setting
@@ -49,7 +50,9 @@ def read_jaas(found: dict[str, Setting]) -> dict[str, list[jaas.LoginModule]]:
     if setting is None:
         return {}
     # A second "=" tells Java to read no other file. The value may also be a URL.
-    path = setting.value.removeprefix("=").removeprefix("file://").removeprefix("file:")
+    path = setting.value.removeprefix("=")
+    if path.startswith("file:"):
+        path = unquote(path.removeprefix("file:").removeprefix("//"))
     try:
         with open(path, "rb") as file:
             data = file.read(properties.MAX_FILE_BYTES + 1)

@@ -86,9 +86,9 @@ class Tls:
         def filled() -> ssl.SSLContext:
             context = make()
             if os.environ.get(WEAK_CERTIFICATES):
-                with suppress(ssl.SSLError):  # There may be only the ciphers of TLS 1.3.
-                    context.set_ciphers(":".join([*(each["name"] for each in context.get_ciphers()), "@SECLEVEL=0"]))
-            self._source.load(context)
+                _load_weak(self._source, context)
+            else:
+                self._source.load(context)
             if context.protocol == ssl.PROTOCOL_TLS_SERVER:
                 bases = (_Accepted, context.sslobject_class)
                 context.sslobject_class = type("_Accepted", bases, {"port": self, "clients": clients})
@@ -257,11 +257,36 @@ def client_context(authority: str = "", certificate: str = "", key: str = "", pa
     return context
 
 
+class _WeakDigestError(UsageError):
+    """A certificate's signature is too weak for OpenSSL's security level."""
+
+
+def _load_weak(source: Source, context: ssl.SSLContext) -> None:
+    """Load certificates at security level 1, which like Java needs keys of 1024 bits. Raises UsageError.
+
+    Java also accepts SHA-1, for which OpenSSL 3 has only level 0. That level checks nothing, so it is used only if the
+    server's own certificate needs it.
+    """
+    _set_security_level(context, 1)
+    try:
+        source.load(context)
+    except _WeakDigestError:
+        _set_security_level(context, 0)
+        source.load(context)
+
+
+def _set_security_level(context: ssl.SSLContext, level: int) -> None:
+    ciphers = [each["name"] for each in context.get_ciphers()]
+    with suppress(ssl.SSLError):  # There may be only the ciphers of TLS 1.3.
+        context.set_ciphers(":".join([*ciphers, f"@SECLEVEL={level}"]))
+
+
 def load_error(error: OSError, path: str) -> UsageError:
     """Return the exception for a certificate file that cannot be loaded."""
     if not isinstance(error, ssl.SSLError):
         return UsageError(f"{path} or its key: {(error.strerror or str(error)).lower()}")
-    return UsageError(f"{path}: {describe_ssl_error(error) or 'holds no PEM that OpenSSL can read'}")
+    kind = _WeakDigestError if error.reason == "CA_MD_TOO_WEAK" else UsageError
+    return kind(f"{path}: {describe_ssl_error(error) or 'holds no PEM that OpenSSL can read'}")
 
 
 def describe_ssl_error(error: ssl.SSLError) -> str:
