@@ -8,6 +8,7 @@ command that it does not know raises UnsupportedError, so a server never starts 
 import posixpath
 import re
 from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -164,19 +165,28 @@ class Shell:
         if isinstance(command, Group):
             return self._redirect(command.tail, self._script(command.body))
         if isinstance(command, For):
-            output = ""
-            for value in self._expand_all(command.words):
-                self._variables[command.variable] = value
-                output += self._script(command.body).known().output
-            return _Result(output)
+            return self._repeat(command.body, command.variable, self._expand_all(command.words))
         if isinstance(command, Loop):
-            # A loop that only waits for another container can go, because all servers retry their connections.
-            for _, each in command.body:
-                waits = isinstance(each, Command) and each.words[:1] in (["sleep"], ["echo"], ["printf"], [":"])
-                if not waits:
-                    raise UnsupportedError("a loop that does more than wait")
-            return _Result()
+            return self._loop(command, piped)
         return self._redirect(command, self._execute(self._expand_all(command.words), self._input(command, piped)))
+
+    def _repeat(self, body: Script, variable: str, values: Sequence[str]) -> _Result:
+        output = ""
+        for value in values:
+            self._variables[variable] = value
+            output += self._script(body).known().output
+        return _Result(output)
+
+    def _loop(self, loop: Loop, piped: str) -> _Result:
+        match loop.keyword, [step.command for step in loop.condition]:
+            case "while", [Command(words=["read", variable] | ["read", "-r", variable])] if piped:
+                return self._repeat(loop.body, variable, [line.strip() for line in piped.splitlines()])
+        # A loop that only waits for another container can go, because all servers retry their connections.
+        for _, each in loop.body:
+            waits = isinstance(each, Command) and each.words[:1] in (["sleep"], ["echo"], ["printf"], [":"])
+            if not waits:
+                raise UnsupportedError("a loop that does more than wait")
+        return _Result()
 
     def _input(self, command: Command, piped: str) -> str:
         if marker := command.redirections.get("<<"):
@@ -311,6 +321,7 @@ class Shell:
         hostname = self._variables.get("HOSTNAME", "")
         printers: dict[str, Callable[[], str]] = {
             "cat": lambda: "".join(map(self._files.read_text, operands)) if operands else piped,
+            "find": lambda: self._find(arguments),
             "sed": lambda: self._sed(arguments, piped),
             "envsubst": lambda: re.sub(r"\$\w+|\$\{\w+\}", lambda match: self._substitute(match[0]), piped),
             "hostname": lambda: f"{self._hosts[hostname.lower()] if {'-i', '-I'} & set(arguments) else hostname}\n",
@@ -356,6 +367,13 @@ class Shell:
             case [text]:
                 return bool(text)
         raise UnsupportedError(f"`test {words[0]}`")
+
+    def _find(self, arguments: list[str]) -> str:
+        match arguments:
+            case [folder, "-type", "f", "-name", pattern] | [folder, "-name", pattern, "-type", "f"]:
+                paths = self._files.children(folder, recursive=True)
+                return "".join(f"{path}\n" for path in paths if fnmatchcase(posixpath.basename(path), pattern))
+        raise UnsupportedError("`find` with other tests than -type f and -name")
 
     def _sed(self, arguments: list[str], piped: str) -> str:
         edit = shell_filters.Sed(arguments)

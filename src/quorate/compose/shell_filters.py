@@ -52,6 +52,12 @@ def _head(arguments: list[str], piped: str) -> str:
     return "".join(piped.splitlines(keepends=True)[: int("".join(arguments).lstrip("-n") or 10)])
 
 
+def _sort(arguments: list[str], piped: str) -> str:
+    if arguments:
+        raise UnsupportedError("`sort` with arguments")
+    return "".join(f"{line}\n" for line in sorted(piped.splitlines()))
+
+
 def _tr(arguments: list[str], piped: str) -> str:
     old, new = map(_unescaped, arguments)
     if len(new) != 1 or (len(old) != 1 and old != "-d"):
@@ -64,6 +70,7 @@ FILTERS: Final[dict[str, Callable[[list[str], str], str]]] = {
     "printf": _printf,
     "awk": _awk,
     "cut": _cut,
+    "sort": _sort,
     "tr": _tr,
     "head": _head,
 }

@@ -49,6 +49,8 @@ class For(NamedTuple):
 class Loop(NamedTuple):
     """A ``while`` or ``until`` loop."""
 
+    keyword: str
+    condition: "Script"
     body: "Script"
 
 
@@ -145,8 +147,7 @@ class _Parser:
             self._block("do")
             return For(variable, words, self._block("done"))
         if keyword in ("while", "until"):
-            self._block("do")
-            return Loop(self._block("done"))
+            return Loop(keyword, self._block("do"), self._block("done"))
         return Group(self._block("}" if keyword == "{" else ")"), self._simple())
 
     def _function(self) -> Function:

@@ -262,3 +262,26 @@ def test_the_users_of_an_init_job_reach_all_controllers_of_one_cluster(load: Loa
           command: kafka-configs --bootstrap-server b:9092 --entity-name alice --add-config SCRAM-SHA-256=[password=x]
     """)
     assert [name for name in found if "alice" in str(lines(found[name], "first-start.json"))] == ["a", "b"]
+
+
+def test_redis_cli_is_refused_only_for_a_server_that_would_start(load: Load) -> None:
+    services = MASTER + "a: {image: redis, command: sh -c 'redis-server --cluster-enabled %s & redis-cli set a b'}"
+    assert load(services % "yes").keys() == {"master"}
+    with pytest.raises(ConfigError, match="`redis-cli` is not run"):
+        load(services % "no")
+
+
+def test_a_sentinel_may_name_the_published_port_of_its_master(load: Load) -> None:
+    services = """
+        master: {image: redis, ports: ['7000:6379']}
+        a: {image: redis, command: redis-sentinel /f, volumes: ['./f:/f']}
+    """
+    found = load(services, {"f": "sentinel monitor m 127.0.0.1 7000 1"})
+    assert f"sentinel monitor m {address(found['master'])} 6379 1" in lines(found["a"], "sentinel.conf")
+
+
+def test_a_script_can_loop_over_the_files_that_it_finds(load: Load) -> None:
+    script = "find /p -type f -name '*.part' | sort |\nwhile read -r f; do cat $f >> /c; done; redis-server /c"
+    files = {"p/start": script, "p/z.part": "hz 12\n", "p/sub/a.part": "hz 11\n"}
+    member = load("a: {image: redis, command: sh /p/start, volumes: ['./p:/p']}", files)["a"]
+    assert "hz 11\nhz 12\n" in Path(member.folder, "redis.conf").read_text()

@@ -9,6 +9,7 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -60,6 +61,7 @@ class Redis(Server):
     SIGNATURE = r"(redis|valkey)-(server|sentinel)"
     STARTS = f"{SIGNATURE}|redis-stack-server|run"
     SHARES_CONTAINER = True
+    TOOLS = "(redis|valkey)-cli"
     WORKING_DIR = "/data"
 
     def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
@@ -80,6 +82,8 @@ class Redis(Server):
             self._add(words, container.command_origin)
         if self._get("cluster-enabled").lower() == "yes":
             raise NotAServerError("Redis Cluster")
+        if tools:
+            raise container.command_origin.error(f"`{tools[0].program}` is not run; call it from your tests instead")
         self._port = int(self._get("port", "26379" if is_sentinel else "6379"))
         self._tls_port = int(self._get("tls-port", "0"))
         if not self._port and not self._tls_port:
@@ -193,12 +197,17 @@ class Redis(Server):
             raise origin.error(f"expected the master's host and port, found {' '.join(written)!r}")
         network = self.container.network
         address = network.address_of(written[0])
-        master = (address if network.contains(address) else MACHINE, int(written[1]))
-        for each in self.servers:
-            if isinstance(each, Redis) and each.service == "redis":
-                for port in (each._port, each._tls_port):
-                    if master in each.container.network.listening(port):
-                        return [each.container.network.address, str(port)]
+        hosts = [address if network.contains(address) else MACHINE]
+        if self.service == "sentinel" and written[0] in ("localhost", MACHINE):
+            # In Docker, this sentinel never reaches its master, but it sends its clients to the published port.
+            hosts.append(MACHINE)
+        data_servers = [each for each in self.servers if isinstance(each, Redis) and each.service == "redis"]
+        for host, each in product(hosts, data_servers):
+            for port in (each._port, each._tls_port):
+                if (host, int(written[1])) in each.container.network.listening(port):
+                    if host != hosts[0]:
+                        self.container.notices.append(f"unlike in Docker, it reaches {':'.join(written)}")
+                    return [each.container.network.address, str(port)]
         raise origin.error(f"no Redis of this file listens at {':'.join(written)}; name the master's service and port")
 
     def _text(self, own: dict[str, str]) -> str:
