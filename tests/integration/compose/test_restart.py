@@ -45,13 +45,9 @@ def refusal(folder: Path, words: list[str]) -> str:
 
 
 def call(port: int, *words: str) -> list[str] | str:
-    connection = redis.Connection(port=port, decode_responses=True, protocol=2, socket_timeout=TIMEOUT_S)
-    try:
-        connection.send_command(*words)
-        response: list[str] | str = connection.read_response()
+    with redis.Redis(port=port, decode_responses=True, protocol=2, socket_timeout=TIMEOUT_S) as client:
+        response: list[str] | str = client.execute_command(*words)
         return response
-    finally:
-        connection.disconnect()
 
 
 def test_a_container_keeps_its_data_and_address(tmp_path: Path) -> None:

@@ -133,6 +133,7 @@ class _LoginParser:
             self._fail(FILE, f"{self._file} has no section {section}, which {required_by} needs")
         for module in modules:
             # Apache takes the users from any module's options, and files that Kafka shares often have Kafka's modules.
+            # It needs their classes, which Kafka's distribution of ZooKeeper has (checked with 3.8.0).
             if module.name != jaas.DIGEST and not module.name.endswith(_KAFKA_MODULES):
                 self._fail(
                     FILE,
