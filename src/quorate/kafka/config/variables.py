@@ -15,7 +15,7 @@ from typing import NamedTuple
 from quorate.common import mounts, properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import bitnami, image_defaults, script_variables, security, supported, zookeeper_mode
+from quorate.kafka.config import bitnami, script_variables, security, supported, zookeeper_mode
 from quorate.kafka.config.listeners import ADVERTISED, BOOTSTRAP_SERVERS, CONTROLLER_NAMES, LISTENERS, VOTERS
 from quorate.kafka.config.server import InitialTopic, ScramUser
 
@@ -111,7 +111,7 @@ def read(
     If they say nothing about roles and controllers, the node is a cluster of its own. Unless ``image_name`` names
     a known publisher, the variables show for which image they were written. Raises ConfigError.
     """
-    environ = {**image_defaults.of(image_name, environ), **environ}
+    environ = {**script_variables.image_defaults(image_name, environ), **environ}
     publisher = next((name for name in _PUBLISHERS if name in image_name), "")
     if publisher:
         environ = _read_by(publisher, environ, ignored)
