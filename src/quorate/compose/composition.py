@@ -153,8 +153,8 @@ class Composition:
             _build(container, build)
             container.configure(definition.keys, self._document.shared_files)
             servers = _start(container, image.server)
-        if wanted := [server for server in servers if server.service not in self._replaced]:
-            return wanted
+        if kept_servers := [server for server in servers if server.service not in self._replaced]:
+            return kept_servers
         raise NotAServerError(f"the options provide {servers[0].service}")
 
     def _members(self, servers: Sequence[Server], stage: Stage) -> list[MemberSpec]:
