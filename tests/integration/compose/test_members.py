@@ -192,6 +192,7 @@ def test_what_needs_a_permission(load: Load, services: str, content: str, place:
         ("image: redis\n  command: sh -c 'curl x; redis-server'", 4, "uses `curl`"),
         ("image: consul\n  command: sh -c 'consul agent & consul agent'", 4, "starts 2 servers"),
         ("image: redis\n  command: --replicaof 192.0.2.1 6379", 4, "no Redis of this file"),
+        ("image: redis\n  command: --port 1 2", 4, "port: expected one number"),
         ("image: redis\n  command: --include /../etc/passwd", 4, "not in the container"),
         ("image: redis\n  command: --aclfile /etc/passwd", 4, "not in the container"),
         ("image: consul\n  command: agent -join 192.0.2.1", 4, "no service has the address"),
@@ -285,3 +286,18 @@ def test_a_script_can_loop_over_the_files_that_it_finds(load: Load) -> None:
     files = {"p/start": script, "p/z.part": "hz 12\n", "p/sub/a.part": "hz 11\n"}
     member = load("a: {image: redis, command: sh /p/start, volumes: ['./p:/p']}", files)["a"]
     assert "hz 11\nhz 12\n" in Path(member.folder, "redis.conf").read_text()
+
+
+def test_a_broker_without_roles_gets_a_controller_unless_that_would_bypass_its_logins(load: Load) -> None:
+    services = """
+        a:
+          image: example/kafka
+          environment:
+            KAFKA_LISTENERS: IN://:29092,OUT://:9092
+            KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: IN:PLAINTEXT,OUT:PLAINTEXT
+            KAFKA_INTER_BROKER_LISTENER_NAME: IN
+    """
+    settings = lines(load(services)["a"])
+    assert "listener.security.protocol.map=IN:PLAINTEXT,OUT:PLAINTEXT,CONTROLLER:PLAINTEXT" in settings
+    with pytest.raises(ConfigError, match="CONTROLLER is not listed"):
+        load(services.replace("OUT:PLAINTEXT", "OUT:SASL_PLAINTEXT"))

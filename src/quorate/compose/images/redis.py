@@ -94,6 +94,8 @@ class Redis(Server):
         name = " ".join(words[:length]).lower()
         if not re.fullmatch(r"(sentinel )?[\w.-]+", name):
             raise origin.error("expected the name of a directive")
+        if name in ("port", "tls-port") and not " ".join(words[1:]).isdecimal():
+            raise origin.error(f"{name}: expected one number, and then the end of the line")
         if name != "include":
             self._lines.append(_Directive(name, words[length:], origin))
             return

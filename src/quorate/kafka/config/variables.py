@@ -16,7 +16,14 @@ from quorate.common import mounts, properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
 from quorate.kafka.config import bitnami, script_variables, security, supported, zookeeper_mode
-from quorate.kafka.config.listeners import ADVERTISED, BOOTSTRAP_SERVERS, CONTROLLER_NAMES, LISTENERS, VOTERS
+from quorate.kafka.config.listeners import (
+    ADVERTISED,
+    BOOTSTRAP_SERVERS,
+    CONTROLLER_NAMES,
+    LISTENERS,
+    PROTOCOL_MAP,
+    VOTERS,
+)
 from quorate.kafka.config.server import InitialTopic, ScramUser
 
 SOURCE = "the environment"
@@ -294,8 +301,19 @@ def _add_single_node(found: dict[str, Setting]) -> None:
     own = re.search(rf"(?:^|,)\s*{re.escape(name)}://([^,]*):([0-9]+)", listeners.value, re.IGNORECASE)
     if own is None:
         found[LISTENERS] = listeners._replace(value=f"{listeners.value},{name}://127.0.0.1:9093")
+        _map_controller(found, name)
     host, port = ("", "9093") if own is None else own.groups()
     _add_defaults(found, {BOOTSTRAP_SERVERS: f"{'127.0.0.1' if host in ('', '0.0.0.0') else host}:{port}"})
+
+
+def _map_controller(found: dict[str, Setting], name: str) -> None:
+    """Give an added listener its protocol. Next to SSL or SASL, the user must choose: PLAINTEXT would bypass them."""
+    if PROTOCOL_MAP not in found:
+        return
+    written = found[PROTOCOL_MAP]
+    protocols = dict(re.findall(r"([^,:\s]+)\s*:\s*(\w+)", written.value.upper()))
+    if name.upper() not in protocols and set(protocols.values()) == {"PLAINTEXT"}:
+        found[PROTOCOL_MAP] = written._replace(value=f"{written.value.rstrip(', ')},{name}:PLAINTEXT")
 
 
 def _is_only_controller(found: Mapping[str, Setting]) -> bool:
