@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import NoReturn, Protocol
 
-from quorate.runtime.process import file_limits, syscalls
+from quorate.runtime.process import file_limits, interpreter, syscalls
 
 REDIS_PROXY = "quorate.faults.redis_proxy"
 SUPERVISOR = "quorate.cluster.owned_supervisor"
@@ -64,8 +64,8 @@ class Process(Protocol):
 
 
 def python(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs a module. With -P, no file in the working directory can replace a module."""
-    return [sys.executable, "-P", "-m", module, *arguments]
+    """Return the command that runs a module."""
+    return interpreter.command("-m", module, *arguments)
 
 
 def quorate(*arguments: str) -> list[str]:
@@ -75,10 +75,10 @@ def quorate(*arguments: str) -> list[str]:
 
 def _split(command: Sequence[str]) -> tuple[str, Sequence[str]]:
     """Return the module and the arguments of a command from ``python``. Another program has the module ""."""
-    interpreter = python("")[:-1]
-    if list(command[: len(interpreter)]) != interpreter:
+    prefix = python("")[:-1]
+    if list(command[: len(prefix)]) != prefix:
         return "", ()
-    module, *arguments = command[len(interpreter) :]
+    module, *arguments = command[len(prefix) :]
     return module, arguments
 
 

@@ -5,7 +5,6 @@ import re
 import select
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -13,6 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.errors import QuorateError
+from quorate.runtime.process import interpreter
 
 _OUTPUT_MAX: Final = 1 << 20
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
@@ -32,7 +32,7 @@ class KeptProcess:
             for end in (self._socket, theirs):
                 end.setblocking(True)
             self._keeper = subprocess.Popen(
-                [sys.executable, "-P", "-m", "quorate.explore.keeper", *words],
+                interpreter.command("-m", "quorate.explore.keeper", *words),
                 stdin=theirs.fileno(),
                 stdout=self._output,
                 stderr=subprocess.STDOUT,

@@ -25,7 +25,7 @@ from quorate.explore.process import KeptProcess
 from quorate.explore.pytest_run import ORDER
 from quorate.explore.search import NO_VERDICT, Options, search
 from quorate.explore.subject import Ending, RuleFields, Run
-from quorate.runtime.process import syscalls
+from quorate.runtime.process import interpreter, syscalls
 from quorate.testing import Cluster
 from quorate.testing.specs import Spec
 
@@ -58,7 +58,9 @@ class _Test:
         further = [word for name, some in _OVERRIDES.items() if hasattr(config.option, name) for word in some]
         further += [f"--basetemp={folder}/tmp", f"--override-ini=cache_dir={folder}/cache"]
         end = words.index("--") if "--" in words else len(words)
-        return [sys.executable, "-m", "pytest", *words[:end], *further, *words[end:]]
+        # The tests import from the working directory only if they do so here, as under `python -m pytest`.
+        has_cwd = "" in sys.path or str(config.invocation_params.dir) in sys.path
+        return interpreter.command("-m", "pytest", *words[:end], *further, *words[end:], imports_from_cwd=has_cwd)
 
     def run(self, rule: RuleFields | None, limit: float) -> Run:
         with ExitStack() as stack:

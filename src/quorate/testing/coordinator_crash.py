@@ -18,6 +18,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from quorate.errors import UsageError
+from quorate.runtime.process import interpreter
 
 
 class _Source(NamedTuple):
@@ -72,7 +73,7 @@ def crash_coordinator(
     ours, theirs = context.Pipe(duplex=False)
     process = context.Process(target=_run, args=(theirs, moment, step, skip, source, arguments))
     with ours:
-        with theirs:
+        with theirs, interpreter.safe_path():
             process.start()
         try:
             failure = _await_crash(ours, timeout)

@@ -125,7 +125,7 @@ def test_systemd_unit(tmp_path: Path) -> None:
     assert status == 0
     escaped = str(config).replace("%", "%%")
     python = f'"{sys.executable}"' if " " in sys.executable else sys.executable
-    assert f'ExecStart={python} -m quorate zookeeper "{escaped}"\nUser=zookeeper\nWatchdogSec=30\n' in out
+    assert f'ExecStart={python} -P -m quorate zookeeper "{escaped}"\nUser=zookeeper\nWatchdogSec=30\n' in out
     assert "\nStartLimitIntervalSec=0\n\n[Service]\n" in out, "or systemd gives up after five quick starts"
     missing = tmp_path / "none.conf"
     assert run("unit", "sentinel", str(missing)) == (

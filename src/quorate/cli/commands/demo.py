@@ -31,7 +31,7 @@ from quorate.demos.narration import BOLD, DIM, EXPLANATION, LANGUAGES, TIMEOUT, 
 from quorate.demos.pager import Pager
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
-from quorate.runtime.process import pdeathsig, syscalls
+from quorate.runtime.process import interpreter, pdeathsig, syscalls
 
 _ALL: Final = "all"
 _OUTBOX: Final = "outbox"
@@ -191,7 +191,7 @@ class _Runner:
                 "own_postgres": own_postgres,
             }
             process = subprocess.Popen(
-                [sys.executable, "-m", "quorate.demos", result],
+                interpreter.command("-m", "quorate.demos", str(result)),
                 stdin=subprocess.PIPE,
                 stdout=sink,
                 env=os.environ | {"TMPDIR": name, "PYTHONSAFEPATH": "1", "PYTHONIOENCODING": "utf-8:replace"},

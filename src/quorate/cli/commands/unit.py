@@ -9,6 +9,7 @@ import os
 import sys
 
 from quorate.errors import UsageError
+from quorate.runtime.process import interpreter
 
 _SERVERS = {"zookeeper": "zoo.cfg", "kafka": "server.properties", "sentinel": "sentinel.conf", "serve": "node.toml"}
 
@@ -44,7 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
     file = os.path.abspath(arguments.file)
     if not os.path.isfile(file):
         raise UsageError(f"{file}: there is no such file, expected a {_SERVERS[arguments.server]}")
-    words = [sys.executable, "-m", "quorate", arguments.server, file]
+    words = interpreter.command("-m", "quorate", arguments.server, file)
     user = f"User={arguments.user}\n" if arguments.user else ""
     described = {"server": arguments.server, "file": file.replace("%", "%%"), "user": user}
     sys.stdout.write(_UNIT.format(command=" ".join(map(_quoted, words)), **described))

@@ -8,10 +8,9 @@ import functools
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Callable
 
-from quorate.runtime.process import orphan_watchdog, syscalls
+from quorate.runtime.process import interpreter, orphan_watchdog, syscalls
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None]:
@@ -42,7 +41,7 @@ class _Watchdog:
         reader, self._writer = os.pipe()
         os.set_blocking(self._writer, False)
         self._process = subprocess.Popen(
-            [sys.executable, "-I", "-S", orphan_watchdog.__file__, str(parent)],
+            interpreter.command("-I", "-S", orphan_watchdog.__file__, str(parent)),
             stdin=reader,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

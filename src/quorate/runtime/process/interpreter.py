@@ -1,0 +1,26 @@
+"""The command line of every Python child. A test checks that no other module builds one."""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_SAFE_PATH = "PYTHONSAFEPATH"
+
+
+def command(*arguments: str, imports_from_cwd: bool = False) -> list[str]:
+    """Return the command that runs this interpreter. With -P, no file in the working directory can replace a module."""
+    options = [] if imports_from_cwd else ["-P"]
+    return [sys.executable, *options, *arguments]
+
+
+@contextmanager
+def safe_path() -> Iterator[None]:
+    """Give the effect of -P to the children that ``multiprocessing`` starts in the block, with its own command line."""
+    was_set = _SAFE_PATH in os.environ
+    os.environ.setdefault(_SAFE_PATH, "1")
+    try:
+        yield
+    finally:
+        if not was_set:
+            os.environ.pop(_SAFE_PATH, None)
