@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster import messages
-from quorate.cluster.data_dir import CONTROL
+from quorate.cluster.data_dir import CONTROL, refuse_foreign
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.faults import request_log
@@ -33,6 +33,7 @@ class ControlClient:
     """A thread-safe control connection. Raises UsageError if no ``quorate up`` is running in ``data_dir``."""
 
     def __init__(self, data_dir: str) -> None:
+        refuse_foreign(data_dir)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(_TIMEOUT / SECOND)
         self._data_dir = data_dir
@@ -48,10 +49,8 @@ class ControlClient:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self.path = file.read()
                 """The path of the control socket."""
-                self.owner = os.fstat(file.fileno()).st_uid
-                """The ID of the user who runs the cluster."""
             # After a crash the file remains, and another user could create a socket at its path.
-            if os.stat(self.path).st_uid != self.owner:
+            if os.stat(self.path).st_uid != os.geteuid():
                 raise PermissionError(self.path)
             self._socket.connect(self.path)
         except (OSError, ValueError):

@@ -6,6 +6,7 @@ Layout, version 4::
     settings.json    the values of ``--set`` and ``--security`` (``ensembles.kept_options``)
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
+    .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
     up.log           the output of a supervisor that was started with ``--detach``
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
     <service>/@<c>/  the same for the container ``c``, whose number may change when its compose file is edited
@@ -26,6 +27,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from quorate import __version__
+from quorate.cluster import ownership
 from quorate.cluster.member import LOG, MemberSpec
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
 from quorate.common.time_units import SECOND
@@ -45,7 +47,7 @@ MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
 """The number of ports, from --port-base on, that one cluster may use."""
 
-_IGNORED_ENTRIES = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
+_IGNORED_ENTRIES = frozenset((ownership.SEAL, LOCK, CONTROL, MARKER + ".new", "lost+found"))
 _FREE_RANGE = range(10_000, 32_000)
 """This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
 USUAL_BASE = 31_101
@@ -77,7 +79,7 @@ class _Marker(NamedTuple):
 
 
 class DataFolder:
-    """A locked data directory. Raises UsageError if it is in use, unusable, or was not created by Quorate."""
+    """A locked data directory. Raises UsageError if it is in use, unusable, or not the user's own."""
 
     def __init__(self, path: str, options: ClusterOptions = _DEFAULT_OPTIONS) -> None:
         self.path = path
@@ -94,6 +96,10 @@ class DataFolder:
             raise UsageError(
                 f"the data folder {path} is not empty and was not made by quorate; name another with --data-dir"
             )
+        try:
+            ownership.claim(path, options.temporary)
+        except OSError as error:
+            raise UsageError(f"the data folder {path} cannot be written: {_reason(error)}") from None
         _recorded(self._marker)  # Refuse another layout before the lock file is written.
         self.lock = self._lock()
         self.ports, _, self._used, self._members = _recorded(self._marker)
@@ -110,10 +116,7 @@ class DataFolder:
         self._claim()
         folder = member_folder(self.path, f"{service}/{number}", container)
         try:
-            # The data folder may be a stranger's, and a start replaces what the member's directory contains.
-            _refuse_links([os.path.dirname(folder), folder])
             os.makedirs(folder, exist_ok=True)
-            _refuse_links(os.path.join(folder, name) for name in os.listdir(folder))
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
         return folder
@@ -358,6 +361,25 @@ class DataFolder:
         return changes
 
 
+def refuse_foreign(path: str) -> None:
+    """Raise UsageError if ``path`` is a data directory, but not the user's own. Call this before reading from it."""
+    if _was_used(path):
+        ownership.require(path)
+
+
+def adopt(path: str) -> None:
+    """Make ``path`` the user's own, if it is a data directory. Raises UsageError."""
+    try:
+        if _was_used(path):
+            ownership.adopt(path)
+    except OSError as error:
+        raise UsageError(f"the data folder {path} cannot be written: {_reason(error)}") from None
+
+
+def _was_used(path: str) -> bool:
+    return any(os.path.lexists(os.path.join(path, name)) for name in (MARKER, MARKER + ".new", CONTROL, LOCK))
+
+
 def container_folder(path: str, service: str, container: str) -> str:
     """Return a container's directory in the data directory ``path``."""
     return os.path.join(path, service, f"@{quote(container, safe='')}")
@@ -548,16 +570,9 @@ def _owner(lock: int) -> int:
     return int(text)
 
 
-def _refuse_links(paths: Iterable[str]) -> None:
-    for path in filter(os.path.islink, paths):
-        raise UsageError(f"{path} is a symbolic link; remove it, or name another folder with --data-dir")
-
-
 def _replace(path: str, text: str) -> None:
     """Write a file so that a crash leaves either the old or the new content."""
     new = path + ".new"
-    if os.path.islink(new):
-        os.unlink(new)
     with open(new, "w", encoding="utf-8") as file:
         file.write(text)
         file.flush()

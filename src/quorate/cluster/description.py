@@ -14,8 +14,9 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import NamedTuple, Protocol
 
-from quorate.cluster.data_dir import DataFolder
+from quorate.cluster.data_dir import DataFolder, refuse_foreign
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.services import ClusterOptions
 
 
 class Producer(Protocol):
@@ -60,9 +61,10 @@ class ClusterDescription(NamedTuple):
 
 
 class Site:
-    """Gives folders and ports to the producers of one cluster."""
+    """Gives folders and ports to the producers of one cluster. Raises UsageError for a stranger's data folder."""
 
     def __init__(self, description: ClusterDescription) -> None:
+        refuse_foreign(description.data_dir)
         self.description = description
         self.members: list[MemberSpec] = []
         """The members of the earlier producers."""
@@ -70,7 +72,7 @@ class Site:
     @cached_property
     def data(self) -> DataFolder:
         """The locked data folder. It is created on first use, so that an early refusal leaves nothing behind."""
-        return DataFolder(self.description.data_dir)
+        return DataFolder(self.description.data_dir, ClusterOptions(temporary=self.description.temporary))
 
     def folder(self, service: str, number: int, container: str = "") -> str:
         """Create a member's directory if necessary, and return its absolute path. Raises UsageError."""

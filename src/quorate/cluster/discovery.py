@@ -12,8 +12,9 @@ from contextlib import closing, contextmanager, suppress
 from typing import NamedTuple
 
 from quorate.cluster.control_client import ClusterError, ControlClient, SupervisorTimeoutError
-from quorate.cluster.data_dir import MARKER
+from quorate.cluster.data_dir import MARKER, refuse_foreign
 from quorate.cluster.messages import MemberStatus
+from quorate.cluster.ownership import state_folder
 from quorate.errors import UsageError
 
 VARIABLE = "QUORATE_DATA_DIR"
@@ -38,6 +39,8 @@ class RunningCluster(NamedTuple):
     """The client credentials by service and by address, as in ``Access.credentials``."""
     without_clients: Sequence[MemberStatus]
     """The members that have no endpoint, such as Kafka's dedicated controllers."""
+    has_upstream: bool = False
+    """Whether some members are proxies for servers that the cluster does not run."""
 
     def addresses(self, endpoint: str) -> Sequence[str]:
         """Return the ``host:port`` of each member. Raises UsageError if the cluster does not have the endpoint."""
@@ -52,16 +55,17 @@ def find(data_dir: str | None = None) -> RunningCluster:
     """Return the running cluster.
 
     The first of these decides: ``data_dir``, the variable ``QUORATE_DATA_DIR``, ``./data`` if it is a data directory,
-    and the user's record of running clusters. Another user's cluster is only used if one of the first two names it.
+    and the user's record of running clusters.
 
     Raises:
         NotRunningError: That cluster is not running.
-        UsageError: The record has several running clusters.
+        UsageError: The record has several running clusters, or the directory is not the user's own.
         SupervisorTimeoutError: A supervisor is suspended.
     """
     named = data_dir or os.environ.get(VARIABLE)
+    refuse_foreign(named or DEFAULT_DATA_DIR)
     if named:
-        found = _query(named, any_user=True)
+        found = _query(named)
         if found is None:
             source = "" if data_dir else f" (${VARIABLE})"
             raise NotRunningError(
@@ -87,7 +91,9 @@ def find(data_dir: str | None = None) -> RunningCluster:
 
 def find_folder(data_dir: str | None = None) -> str:
     """Return the directory that ``find`` would choose, even if its cluster has stopped. Raises as ``find`` does."""
-    if named := data_dir or os.environ.get(VARIABLE):
+    named = data_dir or os.environ.get(VARIABLE)
+    refuse_foreign(named or DEFAULT_DATA_DIR)
+    if named:
         return named
     return DEFAULT_DATA_DIR if os.path.exists(os.path.join(DEFAULT_DATA_DIR, MARKER)) else find().data_dir
 
@@ -126,16 +132,13 @@ def recorded(data_dir: str) -> Iterator[None]:
 
 
 def _record_dir() -> str:
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    return os.path.join(state, "quorate", "running")
+    return str(state_folder() / "running")
 
 
-def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
+def _query(data_dir: str) -> RunningCluster | None:
     """Ask the supervisor of ``data_dir`` for its description. Return None if there is none, or it is stopping."""
     try:
         with closing(ControlClient(data_dir)) as control:
-            if not any_user and control.owner != os.geteuid():
-                return None
             found = control.describe()
             without_clients = [member for member in control.members() if not member.address]
         # A copy of a running cluster's directory names the control socket of the original.
@@ -145,4 +148,6 @@ def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
         raise
     except (UsageError, ClusterError, OSError):
         return None
-    return RunningCluster(found.data_dir, control.path, found.endpoints, found.credentials, without_clients)
+    return RunningCluster(
+        found.data_dir, control.path, found.endpoints, found.credentials, without_clients, bool(found.upstream)
+    )

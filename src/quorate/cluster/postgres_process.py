@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.cluster import launcher
-from quorate.cluster.services.postgres import CREATION, DATA, DATABASE, HBA, Database, find
+from quorate.cluster.services.postgres import CREATION, DATA, DATABASE, HBA, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
@@ -195,6 +195,12 @@ class _Keeper:
 
     def serve(self, settings: Mapping[str, object]) -> None:
         """Run the server until it ends."""
+        pending = self._folder / PENDING
+        if pending.exists():
+            options = [f"--{name}={value}" for name, value in settings.items()]
+            arguments = ["--single", f"-D{self._path / DATA}", *options, "template1"]
+            self._wait(self._start("postgres", *arguments, text=pending.read_bytes()))
+            pending.unlink()
         self._wait(self._start_server(DATA, settings), is_server=True)
 
     def _start_server(self, directory: str, settings: Mapping[str, object]) -> "subprocess.Popen[bytes]":

@@ -1,31 +1,21 @@
 """The values of ``--set`` and ``--security`` that a data folder keeps for its later starts.
 
-A start without them could delete data or open a port. The folder may be a stranger's, so its file is checked like the
-command line, and cannot name a program. ``--bind``, ``--faults`` and ``--no-safeguards`` are not kept, because a start
-without them is the safer one.
+A start without them could delete data or open a port. ``--bind``, ``--faults`` and ``--no-safeguards`` are not kept,
+because a start without them is the safer one.
 """
 
 import json
 import os
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster.data_dir import MARKER
-from quorate.cluster.services.postgres import PROGRAM_SETTINGS
 from quorate.ensembles.settings import canonical, checked, shown
 from quorate.errors import UsageError
 from quorate.runtime.disk.atomic_write import replace
 
 FILE = "settings.json"
 _SECURITY = "security."
-_NOT_KEPT = re.compile(
-    r"redis\.(loadmodule|enable-.*|pidfile|unixsocket)|sentinel\.(.*script.*|pidfile|unixsocket)"
-    r"|consul\.(enable_(local_)?script_checks|watches|checks?|services?|pid_file|log_file)(\..*)?"
-    rf"|postgres\.({'|'.join(PROGRAM_SETTINGS)}|.*_librar(y|ies)|.*_path|.*_directory)",
-    re.IGNORECASE,
-)
-"""The settings that name a program, let clients name one, or create a file outside the folder."""
 
 
 class KeptOptions:
@@ -52,8 +42,6 @@ class KeptOptions:
             for name, value in found["set"].items():
                 service, _, key = name.partition(".")
                 service, key = checked(service, key, value)
-                if _NOT_KEPT.fullmatch(f"{service}.{key}"):
-                    raise UsageError(f"{service}.{key} is accepted only on the command line; remove it from this file")
                 self.settings[f"{service}.{key}"] = value
         except UsageError as error:
             raise UsageError(f"{self.path}: {error}") from None
@@ -78,16 +66,13 @@ class KeptOptions:
         return warnings
 
     def update(self, settings: Mapping[str, Mapping[str, str]], security: Mapping[str, Any]) -> str:
-        """Add the options of this start. Return lines that list the older ones, and those that will not be kept."""
+        """Add the options of this start. Return a line that lists the older ones, if there are any."""
         overrides = {f"{service}.{key}": value for service, values in settings.items() for key, value in values.items()}
         older = [shown(name, value) for name, value in self.settings.items() if name not in overrides]
         older += [_SECURITY + name for name in self.security if name not in security]
         self.settings |= overrides
         self.security |= security
-        lines = [f"kept in {self.path}, until --set or --unset: {', '.join(older)}\n"] if older else []
-        return "".join(
-            lines + [f"--set {name} applies only to this start\n" for name in overrides if _NOT_KEPT.fullmatch(name)]
-        )
+        return f"kept in {self.path}, until --set or --unset: {', '.join(older)}\n" if older else ""
 
     def by_service(self) -> dict[str, dict[str, str]]:
         """Return the settings by service and key."""
@@ -106,5 +91,4 @@ class KeptOptions:
                 raise UsageError(f"{self.path} cannot be written: {error.strerror}") from None
 
     def _text(self) -> str:
-        settings = {name: value for name, value in self.settings.items() if not _NOT_KEPT.fullmatch(name)}
-        return json.dumps({"set": settings, "security": self.security}, indent=2) + "\n"
+        return json.dumps({"set": self.settings, "security": self.security}, indent=2) + "\n"

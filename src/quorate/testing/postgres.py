@@ -26,10 +26,11 @@ select format('create database %I template template0', :'name')
     || case when :SERVER_VERSION_NUM >= 150000 then ' strategy file_copy' else '' end \gexec
 """
 _REMAINS: Final = """
-select datname from pg_database order by 1;
+select datname, datallowconn, datconnlimit, datacl from pg_database order by 1;
+select pg_conf_load_time();
 select name, setting from pg_file_settings;
 select slot_name from pg_replication_slots;
-table pg_authid; table pg_auth_members; table pg_db_role_setting; table pg_tablespace;
+table pg_authid; table pg_auth_members; table pg_db_role_setting; table pg_tablespace; table pg_replication_origin;
 select count(*) from pg_depend;
 select nspname, nspacl from pg_namespace;
 """

@@ -26,6 +26,7 @@ from tests.support.up import Up
 
 from quorate.cluster import discovery
 from quorate.cluster.data_dir import CONTROL, LOCK, MARKER
+from quorate.cluster.ownership import SEAL
 from quorate.errors import UsageError
 from quorate.kv.client import aio
 from quorate.kv.client.records import put
@@ -249,7 +250,7 @@ def test_an_invalid_setting_is_one_error_and_writes_nothing(shell: Shell, settin
     done = shell.try_up(shell.root / "data", "--set", setting)
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)
     assert done.stderr.startswith(f"quorate: --set for {setting.partition('.')[0]}: {message}")
-    assert os.listdir(shell.root / "data") == [LOCK]
+    assert sorted(os.listdir(shell.root / "data")) == [LOCK, SEAL]
 
 
 def test_detach_reports_a_start_that_takes_too_long(shell: Shell) -> None:
@@ -446,7 +447,7 @@ def test_discovery_never_guesses(shell: Shell, monkeypatch: pytest.MonkeyPatch) 
             discovery.find()
 
     # A copy names the socket of the original. As ./data, it also keeps commands from using any other cluster.
-    (shell.cwd / "data").mkdir()
+    shutil.copytree(one / SEAL, shell.cwd / "data" / SEAL)
     for name in (MARKER, CONTROL):
         shutil.copy(one / name, shell.cwd / "data")
     with pytest.raises(discovery.NotRunningError, match=f"running: {one}"):

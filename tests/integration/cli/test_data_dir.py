@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from tests.support.processes import free_row
 
+from quorate.cluster import ownership
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.cluster.services import ClusterOptions
 from quorate.errors import UsageError
@@ -163,6 +164,7 @@ def test_a_foreign_folder_is_never_touched(tmp_path: Path) -> None:
 
 
 def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
+    ownership.adopt(str(tmp_path))
     (tmp_path / LOCK).write_text("")
     (tmp_path / "lost+found").mkdir()
     assert len(written(tmp_path)["kv"]) == 3
@@ -184,6 +186,7 @@ def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
     ],
 )
 def test_a_damaged_marker_is_refused(tmp_path: Path, text: str) -> None:
+    ownership.adopt(str(tmp_path))
     (tmp_path / MARKER).write_text(text)
     assert "is damaged" in open_error(tmp_path)
 
@@ -239,9 +242,10 @@ def test_sentinel_state_selects_master_after_change_of_port_and_name(tmp_path: P
 @pytest.mark.parametrize("layout", [1, 2, 5])
 def test_another_layout_is_refused_and_left_unchanged(tmp_path: Path, layout: int) -> None:
     marker, text = tmp_path / MARKER, json.dumps({"layout": layout, "zookeeper": [{"client": 2181}]})
+    ownership.adopt(str(tmp_path))
     marker.write_text(text)
     assert open_error(tmp_path) == f"{marker} has layout {layout}, expected 4; name another folder with --data-dir"
-    assert {file: file.read_text() for file in tmp_path.iterdir()} == {marker: text}
+    assert {file: file.read_text() for file in tmp_path.iterdir() if file.is_file()} == {marker: text}
 
 
 def test_concurrent_use_is_rejected(tmp_path: Path) -> None:

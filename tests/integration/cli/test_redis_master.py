@@ -138,18 +138,3 @@ def test_a_folder_chooses_only_among_the_installed_servers(tmp_path: Path, monke
     for noted, expected in ((second, second), (foreign, first)):
         (foreign.parent / "program").write_text(f"{noted}\n")
         assert redis.find(str(foreign.parent)) == str(expected)
-
-
-def test_a_sentinels_state_cannot_name_a_program(folder: DataFolder) -> None:
-    elect(folder, 2)
-    file = Path(folder.path, "sentinel/1/state.conf")
-    lines = (
-        "sentinel notification-script mymaster foreign",
-        'SENTINEL "client-reconfig-scrip\\x74" mymaster foreign',
-        "include foreign",
-        "user alice on nopass",
-    )
-    file.write_text(file.read_text() + "\n".join(lines))
-    folder.write()
-    assert "foreign" not in file.read_text()
-    assert "user alice" in file.read_text()

@@ -15,23 +15,6 @@ from quorate.runtime.tls.context import PemSource, Tls
 from quorate.security.tls_settings import WEAK_CERTIFICATES, PemFiles
 
 
-@pytest.mark.parametrize(("link", "target"), [("redis", "."), ("redis/@a", "@a"), ("redis/@a/program", "@a/root/file")])
-def test_a_link_does_not_lead_out_of_the_data_folder(tmp_path: Path, link: str, target: str) -> None:
-    outside, data = tmp_path / "outside", tmp_path / "data"
-    (outside / "@a/root").mkdir(parents=True)
-    (outside / "@a/root/file").write_text("mine")
-    (tmp_path / "compose.yml").write_text("services: {a: {image: redis}}")
-    site = Site(ClusterDescription([], str(data)))
-    site.data.mark(())
-    (data / link).parent.mkdir(parents=True, exist_ok=True)
-    (data / link).symlink_to(outside / target)
-    (data / "containers.json.new").symlink_to(outside / "@a/root/file")
-    with pytest.raises(UsageError, match="is a symbolic link"):
-        Composition([tmp_path / "compose.yml"]).members(site)
-    os.close(site.data.lock)
-    assert (outside / "@a/root/file").read_text() == "mine"
-
-
 def test_a_jaas_file_is_found_in_a_data_folder_with_a_space(tmp_path: Path) -> None:
     (tmp_path / "jaas.conf").write_text("KafkaServer { a.Module required; };")
     variables = "[KAFKA_OPTS=-Djava.security.auth.login.config=/s/jaas.conf]"

@@ -101,7 +101,21 @@ def test_a_later_test_gets_an_empty_database() -> None:
         assert second is not first
 
 
-def test_a_kept_folder_keeps_its_data_and_names_no_program(tmp_path: Path) -> None:
+def test_a_change_outside_the_databases_is_noticed(postgres: PostgresService) -> None:
+    def has_changed(before: str) -> bool:
+        return postgres._server_state() != before
+
+    for statement in (
+        "select pg_reload_conf()",  # A setting stays in effect after ALTER SYSTEM RESET, until the next reload.
+        "select pg_replication_origin_create('shop')",
+        "alter database template0 allow_connections true",
+    ):
+        before = postgres._server_state()
+        query(postgres, statement)
+        wait_until(partial(has_changed, before), 60, f"the effect of {statement}")
+
+
+def test_a_kept_folder_keeps_its_data_and_settings(tmp_path: Path) -> None:
     folder, member = tmp_path / "data", tmp_path / "data/postgres/1"
     with Cluster(kv=1, data_dir=folder):
         (member / "data.new").mkdir(parents=True)
@@ -111,16 +125,10 @@ def test_a_kept_folder_keeps_its_data_and_names_no_program(tmp_path: Path) -> No
     with Cluster(postgres=Postgres(config=config), data_dir=folder) as cluster:
         assert "chosen" not in cluster.postgres.url
         query(cluster.postgres, "create table orders as select 7")
-        query(cluster.postgres, "alter system set shared_preload_libraries = 'missing'")
         query(cluster.postgres, "alter system set listen_addresses = '*'")
-    (record,) = (tmp_path / "state/quorate/postgres").iterdir()
-    record.rmdir()
-    with pytest.raises(ClusterError, match=f"was not created by this user.*{record.name}"):
-        Cluster(postgres=1, data_dir=folder).start()
-    record.mkdir()
     with Cluster(postgres=1, data_dir=folder) as cluster:
         statements = ("table orders", "show work_mem", "show restore_command", "show listen_addresses")
-        assert [query(cluster.postgres, each) for each in statements] == [[7], ["7MB"], [""], ["127.0.0.1"]]
+        assert [query(cluster.postgres, each) for each in statements] == [[7], ["7MB"], ["true"], ["127.0.0.1"]]
 
         cluster.postgres.leader.pause()
         keeper = psutil.Process(cluster.postgres[1].pid)
@@ -141,7 +149,7 @@ class Databases(NamedTuple):
 
     def members(self, site: Site) -> list[MemberSpec]:
         return [
-            postgres_member(number, site.folder("postgres", number), site.free_port(), database, temporary=True)
+            postgres_member(number, site.folder("postgres", number), site.free_port(), database)
             for number, database in enumerate(self.databases, 7)
         ]
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from quorate.cli import detach, logs, output, up_options
 from quorate.cluster import console_launcher, discovery, start
-from quorate.cluster.data_dir import SUPERVISOR_LOG
+from quorate.cluster.data_dir import SUPERVISOR_LOG, adopt
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST
@@ -33,6 +33,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--temporary",
         action="store_true",
         help="create the data folder, which must not exist, and delete it at exit; the members omit fsync",
+    )
+    parser.add_argument(
+        "--adopt", action="store_true", help="trust a data folder from elsewhere, whose files can run programs"
     )
     up_options.add_arguments(parser)
     lifetime = parser.add_mutually_exclusive_group()
@@ -88,7 +91,10 @@ def run(arguments: argparse.Namespace) -> int:
         if release is not None:
             release(os.path.join(arguments.data_dir, SUPERVISOR_LOG))
 
-    return start.run(_describe(arguments), ready, repeat_table=sys.stderr.isatty() and not arguments.detach)
+    description = _describe(arguments)
+    if arguments.adopt:
+        adopt(arguments.data_dir)
+    return start.run(description, ready, repeat_table=sys.stderr.isatty() and not arguments.detach)
 
 
 def _describe(arguments: argparse.Namespace) -> ClusterDescription:

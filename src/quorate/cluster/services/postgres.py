@@ -1,8 +1,6 @@
 """The service table entry for one real PostgreSQL server. ``cluster.postgres_process`` runs it.
 
-A superuser can run programs, so the server requires a password, unless a compose file says otherwise. A database can
-run programs too, for example through an index that autovacuum analyzes. So the server starts only on data that this
-user has created.
+A superuser can run programs, so the server requires a password, unless a compose file says otherwise.
 """
 
 import functools
@@ -21,12 +19,11 @@ from quorate.runtime.process import syscalls
 
 USER = DATABASE = "postgres"
 DATA, PASSWORD, HBA = "data", "password", "pg_hba.conf"
-"""Entries of the member's directory. ``DATA`` exists only once it is complete.
-
-``PASSWORD`` is generated, and identifies the data even if the superuser has another password.
-"""
+"""Entries of the member's directory. ``DATA`` exists only once it is complete."""
 CREATION = "creation.json"
 """The file with the member's ``Database``."""
+PENDING = "pending.sql"
+"""The file with statements, one per line, that run once before the next start."""
 PROGRAM_SETTINGS = {
     "archive_mode": "off",
     "jit_provider": "llvmjit",
@@ -34,7 +31,7 @@ PROGRAM_SETTINGS = {
     **{f"{name}_command": "" for name in ("archive", "restore", "archive_cleanup", "recovery_end", "ssl_passphrase")},
     **{f"{name}_preload_libraries": "" for name in ("shared", "session", "local")},
 }
-"""The defaults of the settings that run a program. Only ``--set`` changes them, and only for one start."""
+"""The defaults of the settings that run a program. A compose file may repeat them."""
 _SAFE_SETTINGS = re.compile(
     r"(max|min|log|track|enable|autovacuum|vacuum|wal|checkpoint|bgwriter|default|effective|parallel|tcp|idle|commit"
     r"|hot_standby|geqo|cpu|debug_print)(_\w+)?|\w+_(mem|buffers|timeout|cost|limit|connections)"
@@ -80,7 +77,7 @@ def is_safe(name: str, value: str) -> bool:
     return PROGRAM_SETTINGS.get(name) == value or (bool(_SAFE_SETTINGS.fullmatch(name)) and not names_path)
 
 
-def member(number: int, folder: str, port: int, database: Database, temporary: bool) -> MemberSpec:
+def member(number: int, folder: str, port: int, database: Database) -> MemberSpec:
     """Return a server that listens on a port of 127.0.0.1. Raises UsageError."""
     address = f"{HOST}:{port}"
     return MemberSpec(
@@ -88,7 +85,7 @@ def member(number: int, folder: str, port: int, database: Database, temporary: b
         number,
         folder,
         [find(folder), os.path.join(folder, _FILE)],
-        files=_configuration(port, database, _password(folder, temporary)),
+        files=_configuration(port, database),
         ports={"server": port},
         endpoints={"postgres": address},
         credentials={"user": database.user, "password": database.password, "database": database.name},
@@ -99,11 +96,11 @@ def member(number: int, folder: str, port: int, database: Database, temporary: b
 def _files(layout: MemberLayout) -> dict[str, str]:
     password = _credentials(layout)["password"]
     database = Database(password=password, settings=layout.options.settings.get("postgres", {}))
-    return _configuration(layout.ports["server"], database, password)
+    return {**_configuration(layout.ports["server"], database), PASSWORD: password}
 
 
-def _configuration(port: int, database: Database, generated_password: str) -> dict[str, str]:
-    defaults = {**PROGRAM_SETTINGS, "max_prepared_transactions": 100, "fsync": "on" if syscalls.syncs() else "off"}
+def _configuration(port: int, database: Database) -> dict[str, str]:
+    defaults = {"max_prepared_transactions": 100, "fsync": "on" if syscalls.syncs() else "off"}
     managed = {"listen_addresses": HOST, "port": port, "unix_socket_directories": "", "logging_collector": "off"}
     own = {name.lower().replace("-", "_"): value for name, value in database.settings.items()}
     method = "scram-sha-256" if database.password else "trust"
@@ -112,52 +109,24 @@ def _configuration(port: int, database: Database, generated_password: str) -> di
         CREATION: json.dumps(database._asdict(), indent=2) + "\n",
         # Only the server that creates the data has a unix socket, in a directory that no other user can enter.
         HBA: f"{HEADER}\nlocal all all trust\nhost all,replication all {HOST}/32 {method}\n",
-        PASSWORD: generated_password,
     }
 
 
 def _credentials(layout: MemberLayout) -> dict[str, str]:
-    return {"user": USER, "password": _password(layout.folder, layout.options.temporary), "database": DATABASE}
+    return {"user": USER, "password": _password(layout.folder), "database": DATABASE}
 
 
 @functools.cache
-def _password(folder: str, temporary: bool) -> str:
+def _password(folder: str) -> str:
     """Return the password of the data in ``folder``, or a new one if there is no data. Raises UsageError."""
-    data = os.path.join(folder, DATA)
-    if not os.path.lexists(data):
-        password = os.urandom(16).hex()
-        if not temporary:
-            _write_record(_record_of(password))
-        return password
+    if not os.path.lexists(os.path.join(folder, DATA)):
+        return os.urandom(16).hex()
     try:
         with open(os.path.join(folder, PASSWORD), encoding="ascii", errors="replace") as file:
-            password = file.read(1024).strip()
+            return file.read(1024).strip()
     except OSError as error:
         raise UsageError(
             f"{error.filename} cannot be read: {error.strerror}; expected the password of {USER}"
-        ) from None
-    if not os.path.exists(record := _record_of(password)):
-        raise UsageError(
-            f"{data} was not created by this user on this machine, and a PostgreSQL database can run programs; "
-            f"delete it, or if you trust it, run: mkdir -p '{record}'"
-        )
-    return password
-
-
-def _record_of(password: str) -> str:
-    """Return the path, outside all data folders, that exists if the user trusts the data with this password."""
-    import hashlib
-
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    return os.path.join(state, "quorate", "postgres", hashlib.sha256(password.encode()).hexdigest())
-
-
-def _write_record(record: str) -> None:
-    try:
-        os.makedirs(record)
-    except OSError as error:
-        raise UsageError(
-            f"postgres: {error.filename} cannot be created: {error.strerror}; set XDG_STATE_HOME to a writable folder"
         ) from None
 
 

@@ -98,7 +98,6 @@ def find(folder: str) -> str:
     """Return the path of a Redis or Valkey server. Raises UsageError if there is none.
 
     The executable that wrote the data in ``folder`` is preferred, because another one may be unable to read it.
-    It must still be installed, because the folder may be a stranger's.
     """
     note = os.path.join(folder, _NOTE)
     with contextlib.suppress(OSError), open(note, encoding="utf-8", errors="surrogateescape") as file:

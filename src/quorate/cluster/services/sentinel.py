@@ -39,8 +39,6 @@ STATE_FILE = "state.conf"
 _ADDRESS = r"(?m)^(sentinel (?:monitor|known-replica|known-sentinel) {}) \S+ (\d+)"
 _MONITOR = r"(?m)^sentinel monitor ({}) \S+ (\d+) (\d+)"
 _EPOCH = r"(?m)^sentinel config-epoch {} (\d+)$"
-_KEPT_LINE = re.compile(r"#|\n|loglevel |user |sentinel (?!\S*script)[a-z-]+ ")
-"""The lines of a state that outlast a start. None can name a program, because the folder may be a stranger's."""
 _MASTER_INFO_LINE = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
 _MAX_MASTER_NAMES = 2
 _MASTERS = StatusProbe(
@@ -145,7 +143,7 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) ->
     monitor = re.search(_MONITOR.format(r"\S+"), before)
     if "quorum" in overrides or (monitor and monitor[3] != quorum):
         state = re.sub(_MONITOR.format(name), lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
-    lines = filter(_KEPT_LINE.match, state.splitlines(True))
+    lines = state.splitlines(True)
     state = "".join(line for line in lines if _name(line) not in changed - {"monitor"})
     last = _saved_master(layout) or master
 

@@ -1,10 +1,12 @@
 """PostgreSQL's images: the official one and Bitnami's. The server is the installed one, on one port of 127.0.0.1."""
 
 import gzip
+import json
 import posixpath
 import re
 import zlib
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.cluster.member import MemberSpec
@@ -116,15 +118,29 @@ class Postgres(Server):
             for number, (path, text) in enumerate(texts)
         ]
         database = database._replace(init_files=files)
-        member = postgres.member(home.number, home.folder, port, database, home.stage.temporary)
+        member = postgres.member(home.number, home.folder, port, database)
         method = "trust" if self._trusts else "md5"  # With md5, a password that is stored for SCRAM uses SCRAM.
         rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
         return member._replace(
-            files={**member.files, postgres.HBA: rules},
+            files={**self._promotion(home), **member.files, postgres.HBA: rules},
             prepare=home.restore,
             credentials={"user": self._user, "password": self._password, "database": self._database},
             container=container.name,
         )
+
+    def _promotion(self, home: Home) -> dict[str, str]:
+        """Return the file that makes the user of existing data a superuser, if this start is the first to allow it."""
+        creation = Path(home.folder, postgres.CREATION)
+        if not creation.exists() or not Path(home.folder, postgres.DATA).exists():
+            return {}
+        container = self.container
+        was_restricted = json.loads(creation.read_bytes())["user"] == ADMIN
+        if not was_restricted:
+            # A superuser may have left other ways to run programs, so its rights cannot be taken back.
+            container.require(Permission.PROGRAMS, f"the data in {home.folder} has a superuser", container.origin)
+        elif Permission.PROGRAMS in container.project.permissions:
+            return {postgres.PENDING: f"alter role {identifier(self._user)} superuser\n"}
+        return {}
 
     def _checked_settings(self) -> dict[str, str]:
         found = {}
