@@ -83,7 +83,7 @@ class Composition:
         removed = assigned.keys() - {replica.name for replica in self._replicas} - self._left_out.keys()
         for server in servers:
             _refuse_renamed(server, removed, description.data_dir)
-            server.recall(container_folder(description.data_dir, server.service, server.container.name))
+            server.recall(description.data_dir)
         stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards)
         members = self._members(servers, stage)
         for server, member in zip(servers, members, strict=True):

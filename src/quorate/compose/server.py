@@ -53,12 +53,7 @@ class Home:
         self._server = server
         self._files = server.container.files
         self._written: dict[Path, bytes] = {}
-        # An old copy may be stale, or a link that would lead the new one out of the folder.
-        root = Path(self.folder, _ROOT)
-        if root.is_file():
-            root.unlink()
-        elif root.exists():
-            shutil.rmtree(root)
+        shutil.rmtree(Path(self.folder, _ROOT), ignore_errors=True)  # An old copy may be stale.
 
     def path(self, name: str) -> str:
         return os.path.join(self.folder, name)
@@ -136,8 +131,8 @@ class Server(ABC):
         """Take over a call of an init job, if that is possible and it is meant for this server."""
         return False
 
-    def recall(self, folder: str) -> None:
-        """Read what the last start has left in the member's folder, which may not exist. This precedes ``meet``."""
+    def recall(self, data_dir: str) -> None:
+        """Read what earlier starts have left in the data folder. This precedes ``meet``."""
         return
 
     def meet(self, servers: Sequence["Server"]) -> None:

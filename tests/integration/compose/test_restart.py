@@ -7,8 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import psycopg
 import pytest
 import redis
+from tests.support import databases
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.slow
@@ -81,6 +83,21 @@ def test_a_renamed_container_does_not_start_empty(tmp_path: Path) -> None:
         assert call(port, "GET", "fruit") == "pear"
 
 
+def test_a_later_permission_promotes_the_database_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := databases.why_no_postgres():
+        pytest.skip(reason)
+    monkeypatch.setenv("PATH", databases.path_with_postgres())
+    (port,) = free_ports(1)
+    service = f"image: postgres, command: -c fsync=off, ports: ['{port}:5432'], environment: [POSTGRES_PASSWORD=pw]"
+    words, url = command(tmp_path, f"db: {{{service}}}"), f"postgresql://postgres:pw@127.0.0.1:{port}"
+    with running(tmp_path, words), psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("begin; create table orders as select 7; prepare transaction 'order'")
+    with running(tmp_path, [*words, "--compose-allow=programs"]), psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("commit prepared 'order'")
+        assert connection.execute("select *, current_setting('is_superuser') from orders").fetchall() == [(7, "on")]
+    assert "has a superuser" in refusal(tmp_path, words)
+
+
 def test_the_master_of_a_failover_stays_the_master(tmp_path: Path) -> None:
     a, b, port = free_ports(3)
     sentinel = f"s: {{image: bitnami/redis-sentinel, ports: ['{port}:26379'], environment: [REDIS_MASTER_HOST=a]}}"
@@ -98,8 +115,14 @@ def test_the_master_of_a_failover_stays_the_master(tmp_path: Path) -> None:
         address = call(b, "CONFIG", "GET", "replica-announce-ip")[1]
         wait_until(has_failed_over, TIMEOUT_S, "the failover")
         call(b, "SET", "fruit", "pear")
+    with running(tmp_path, [*words, "--compose-skip=s"]):
+        assert call(b, "GET", "fruit") == "pear"
+        assert call(b, "ROLE")[0] == "master"
+    assert "the elected master" in refusal(tmp_path, [*words, "--compose-skip=b"])
     for _ in range(2):
         with running(tmp_path, words):
             assert call(b, "GET", "fruit") == "pear"
             assert call(port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[0] == address
+            state = call(port, "SENTINEL", "MASTER", "mymaster")
+            assert state[state.index("config-epoch") + 1] != "0", "a later failover must get a higher epoch"
             assert [call(each, "ROLE")[0] for each in (a, b)] == ["slave", "master"]

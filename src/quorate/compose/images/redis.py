@@ -5,17 +5,17 @@ ports. It knows nothing of the container's network, so it gets its master's addr
 too, because they pass that address on to clients on this machine.
 """
 
+import json
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from itertools import product
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import redis
+from quorate.compose import elections
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.images import bitnami_redis
@@ -35,7 +35,6 @@ _MANAGED: Final = re.compile(
 """The directives about the process and its addresses, which are the member's own."""
 _SOCKET: Final = "redis.sock"
 _MAX_INCLUDES: Final = 10
-_SENTINEL_FILE: Final = "sentinel.conf"
 _FOLLOWS: Final = ("replicaof", "slaveof")
 
 
@@ -45,14 +44,6 @@ class _Directive(NamedTuple):
     name: str
     values: list[str]
     origin: Origin
-
-
-class _Election(NamedTuple):
-    """The master that a sentinel has stored, and the directive that names the first master of that group."""
-
-    epoch: int
-    address: list[str]
-    monitor: _Directive
 
 
 class Redis(Server):
@@ -70,7 +61,7 @@ class Redis(Server):
         is_sentinel = arguments != start.arguments or "-sentinel" in f"{start.program} {container.image}"
         self.service = "sentinel" if is_sentinel else "redis"
         self._lines: list[_Directive] = []
-        self._elections: list[_Election] = []
+        self._elections: list[elections.Election] = []
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
                 self._add(words, container.origin_of(words[-1]))
@@ -109,18 +100,8 @@ class Redis(Server):
     def _get(self, name: str, default: str = "") -> str:
         return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
 
-    def recall(self, folder: str) -> None:
-        monitors = {each.values[0]: each for each in self._lines if each.name == "sentinel monitor"}
-        stored: dict[tuple[str, str], list[str]] = {}
-        with suppress(FileNotFoundError):
-            for line in Path(folder, _SENTINEL_FILE).read_text(errors="replace").splitlines():
-                if line.startswith(("sentinel monitor ", "sentinel config-epoch ")):
-                    _, directive, name, *values = split_args.words(line)
-                    stored[directive, name] = values
-        for name, monitor in monitors.items():
-            if ("monitor", name) in stored:
-                (epoch,) = stored.get(("config-epoch", name), ["0"])
-                self._elections.append(_Election(int(epoch), stored["monitor", name][:2], monitor))
+    def recall(self, data_dir: str) -> None:
+        self._elections = elections.stored(data_dir)
 
     def meet(self, servers: Sequence[Server]) -> None:
         super().meet(servers)
@@ -130,27 +111,26 @@ class Redis(Server):
             if line.name in _FOLLOWS and line.values != ["no", "one"]:
                 self._group = self._master(line.values, line.origin)
 
-    def _elected(self, first: list[str]) -> list[str]:
-        """Return the address of the present master of the servers whose master in the file is ``first``.
-
-        After a failover, the file's master may lack writes, which its replicas would drop if they followed it again.
-        """
-        servers = [each for each in self.servers if isinstance(each, Redis)]
-        candidates = [first]
-        for each in servers:
-            if each._group == first:
-                candidates += [[each.container.network.address, str(port)] for port in (each._port, each._tls_port)]
-        elections = [
-            (epoch, address)
-            for each in servers
-            for epoch, address, monitor in each._elections
-            if address in candidates and each._master(monitor.values[1:-1], monitor.origin) == first
+    def _elected(self, group: list[str]) -> elections.Election:
+        """Return the last election among the servers whose master in the file is ``group``. Raises ConfigError."""
+        held = [each for each in self._elections if each.group == group]
+        last = max(held, default=elections.Election(0, group, group))
+        present = [
+            [each.container.network.address, str(port)]
+            for each in self.servers
+            if isinstance(each, Redis)
+            for port in (each._port, each._tls_port)
         ]
-        return max(elections)[1] if elections else first
+        if last.master not in present:
+            raise ConfigError(
+                f"the elected master {':'.join(last.master)} is left out, and the other servers may lack its writes; "
+                "start it too, or give up these writes by deleting sentinel/@* in the data folder"
+            )
+        return last
 
     def _follow_elected(self) -> None:
         """Give a data server the role that it has had since the last failover."""
-        master = self._elected(self._group)
+        master = self._elected(self._group).master
         if master == self._group:
             return
         self._lines = [each for each in self._lines if each.name not in _FOLLOWS]
@@ -190,7 +170,7 @@ class Redis(Server):
         elif name in _FOLLOWS and values != ["no", "one"]:
             values = self._master(values, line.origin)
         elif name == "sentinel monitor":
-            values[1:-1] = self._elected(self._master(values[1:-1], line.origin))
+            values[1:-1] = self._master(values[1:-1], line.origin)
         return line._replace(values=values)
 
     def _master(self, written: list[str], origin: Origin) -> list[str]:
@@ -219,11 +199,25 @@ class Redis(Server):
     def _ports(self, first: str) -> dict[str, int]:
         return dict(zip((first, "tls"), filter(None, (self._port, self._tls_port)), strict=False))
 
+    def _monitor_elected(self) -> dict[str, list[str]]:
+        """Give a sentinel the masters of the last failovers. Return the group of each master's name."""
+        groups = {}
+        for line in [each for each in self._lines if each.name == "sentinel monitor"]:
+            name, *group, _ = line.values
+            groups[name] = group
+            last = self._elected(group)
+            line.values[1:-1] = last.master
+            if last.epoch:
+                # The next failover must outrank this one, which a sentinel that is left out still has.
+                self._lines.append(_Directive("sentinel config-epoch", [name, str(last.epoch)], line.origin))
+        return groups
+
     def _sentinel(self, home: Home, own: dict[str, str]) -> MemberSpec:
         own["bind"] = self.container.network.address
         if not home.stage.safeguards and not self._get("sentinel safeguards"):
             own["sentinel safeguards"] = "no"
-        file = home.write(_SENTINEL_FILE, self._text(own))
+        home.write(elections.GROUPS_FILE, json.dumps(self._monitor_elected()))
+        file = home.write(elections.SENTINEL_FILE, self._text(own))
         try:
             masters = sentinel_file.load(file).config.masters
         except ConfigError as error:

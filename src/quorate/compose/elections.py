@@ -1,0 +1,51 @@
+"""The Redis failovers that the sentinels of a data folder have stored.
+
+After a failover, the compose file's master may lack writes, which its replicas would drop if they followed it again.
+So a start reads the files of all sentinels, including those that it leaves out. A group of servers is identified by
+the address of the master that the compose file gives it.
+"""
+
+import json
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate.errors import UsageError
+from quorate.sentinel.protocol import split_args
+
+SENTINEL_FILE: Final = "sentinel.conf"
+GROUPS_FILE: Final = "groups.json"
+"""The file beside it that has the group of each master's name."""
+
+
+class Election(NamedTuple):
+    """The master that one sentinel has stored for a group. Addresses are lists of a host and a port."""
+
+    epoch: int
+    master: list[str]
+    group: list[str]
+
+
+def stored(data_dir: str) -> list[Election]:
+    """Return what all sentinels have stored. Raises UsageError."""
+    found: list[Election] = []
+    for file in Path(data_dir).glob(f"sentinel/*/{GROUPS_FILE}"):
+        try:
+            found += _read(file.parent)
+        except FileNotFoundError:
+            continue  # A start was interrupted while it replaced the files.
+        except (OSError, ValueError) as error:
+            raise UsageError(f"{file.parent} cannot be read, so Redis's master is unknown: {error}") from None
+    return found
+
+
+def _read(folder: Path) -> list[Election]:
+    groups = json.loads((folder / GROUPS_FILE).read_bytes())
+    masters, epochs = {}, {}
+    for line in (folder / SENTINEL_FILE).read_text(errors="replace").splitlines():
+        if line.startswith("sentinel monitor "):
+            _, _, name, host, port, _ = split_args.words(line)
+            masters[name] = [host, port]
+        elif line.startswith("sentinel config-epoch "):
+            _, _, name, epoch = split_args.words(line)
+            epochs[name] = int(epoch)
+    return [Election(epochs.get(name, 0), masters[name], groups[name]) for name in masters if name in groups]
