@@ -33,7 +33,7 @@ def main() -> None:
 
 
 def photograph(console: str, profile: Path) -> None:
-    with Page(f"{console}ui/faults?service=kafka", profile) as page:
+    with Page(console.replace("/?", "/ui/faults?service=kafka&"), profile) as page:
         page.resize(1280, 818)
         page.prefer("light")
         time.sleep(3 * PAUSE_S)

@@ -161,6 +161,12 @@ def log_in(printed: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"}
 
 
+def page_of(printed: str, path: str = "/") -> str:
+    """Return the URL of a page, with the token of the URL that a console has printed."""
+    origin, token = printed.split("/?token=")
+    return f"{origin}{path}{'&' if '?' in path else '?'}token={token}"
+
+
 class Ui:
     """A running ``quorate ui``. ``url`` has no path, and ``printed`` is the URL that the command printed."""
 

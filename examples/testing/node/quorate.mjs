@@ -16,7 +16,7 @@ export async function start(t, ...options) {
   const rules = [];
 
   async function send(method, path, body) {
-    const headers = env.QUORATE_FAULTS_TOKEN ? { Authorization: `Bearer ${env.QUORATE_FAULTS_TOKEN}` } : {};
+    const headers = { Authorization: `Bearer ${env.QUORATE_FAULTS_TOKEN}` };
     const response = await fetch(env.QUORATE_FAULTS_URL + path, { method, headers, body: JSON.stringify(body) });
     const result = await response.json();
     if (!response.ok) throw new Error(result.error);

@@ -53,20 +53,21 @@ class ConsoleLauncher:
     Args:
         listener: The listening socket.
         data_dir: The cluster's data directory, which gets the console's log.
-        faults: Whether the console may inject faults.
+        faults: Whether the console may inject faults, as it always may in front of upstream servers. It then requires
+            a token, because a rule can kill the user's processes, and the log shows their requests.
         secured: Whether the cluster requires credentials. The console has them, so it then requires a token.
     """
 
     def __init__(self, listener: socket.socket, data_dir: str, faults: bool, secured: bool) -> None:
         self._listener = listener
-        self._token = new_token() if secured else ""
+        self._token = new_token() if secured or faults else ""
         self._log = os.path.join(data_dir, _LOG)
         self._options = ["--data-dir", data_dir, "--listen-fd", str(listener.fileno()), "--write"]
         self._options += ["--faults"] * faults
         self._process: subprocess.Popen[bytes] | None = None
         self.url = url_of(listener, self._token)
         variables = {"QUORATE_FAULTS_URL": f"{url_of(listener, '')}ui/faults", "QUORATE_FAULTS_TOKEN": self._token}
-        self.faults_api = {name: value for name, value in variables.items() if value and faults}
+        self.faults_api = variables if faults else {}
         """The environment variables with which a test in any language reaches the rules over HTTP."""
 
     def poll(self, selector: selectors.BaseSelector, preexec: Callable[[], None]) -> None:

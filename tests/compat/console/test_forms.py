@@ -14,7 +14,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 from tests.support.browser import CHROMIUM, Page
 from tests.support.commands import Commands
-from tests.support.console import FIRST_MS, Ui, console_of, get, shown, submit
+from tests.support.console import FIRST_MS, Ui, console_of, get, page_of, shown, submit
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
@@ -44,12 +44,12 @@ class Session:
 
     def __init__(self, page: Page, console: str, endpoints: dict[str, list[str]], data_dir: Path) -> None:
         self.page = page
-        self.console = console.removesuffix("/")
+        self.console = console
         self.at = {name: addresses[0] for name, addresses in endpoints.items()}
         self.data_dir = data_dir
 
     def open(self, path: str, /, **parameters: object) -> None:
-        self.page.open(self.console + url(path, **parameters))
+        self.page.open(page_of(self.console, url(path, **parameters)))
 
     def send(self, form: str = "form", button: str = "button", /, **inputs: object) -> None:
         """Fill in a form, and click one of its buttons."""
@@ -71,10 +71,10 @@ class Session:
 
     def lose_response(self, service: str, operation: str, **selectors: str) -> None:
         rule = {"service": service, "action": "drop_response", "operation": operation, **selectors}
-        assert get(self.console + url("faults/rules"), body=json.dumps(rule).encode()).status == 201
+        assert get(page_of(self.console, url("faults/rules")), body=json.dumps(rule).encode()).status == 201
 
     def check_that_it_was_lost(self) -> None:
-        assert httpx.delete(self.console + url("faults/rules"), timeout=60).status_code == 200
+        assert httpx.delete(page_of(self.console, url("faults/rules")), timeout=60).status_code == 200
 
     def _consul_url(self, key: str) -> str:
         return f"http://{self.at['consul']}/v1/kv/{quote(key)}"
@@ -171,7 +171,7 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         """After a stall, the partitions may have no leader for a moment."""
         user.sees("Searched")
         if missing := "Some records are missing" in user.page.run("byId('view').innerText"):
-            user.page.open(user.page.run("location.href"))
+            user.page.open(user.page.run("withToken(location.href)"))
         return not missing
 
     def search(**inputs: object) -> tuple[list[int], int]:
@@ -246,13 +246,13 @@ def test_records_behind_an_open_transaction_are_not_reported_as_missing(user: Se
     user.open("kafka/produce", name="pending")
     user.send(value="needle")
     user.sees("Partition 0, offset 1", "needle", "An open transaction holds this record back")
-    assert "holds back the last 2 " in shown(user.console + url("kafka/topic", name="pending"))
-    search = user.console + url("kafka/topic", name="pending", value="needle")
+    assert "holds back the last 2 " in shown(page_of(user.console, url("kafka/topic", name="pending")))
+    search = page_of(user.console, url("kafka/topic", name="pending", value="needle"))
     assert "cannot read the last 2 " in shown(search)
     producer.abort_transaction(120)
     wait_until(lambda: "open transaction" not in shown(search), 60, "the end of the transaction")
     assert "1 match." in shown(search)
-    shown(user.console + url("kafka/record", name="pending", partition=0, offset=0), 404)
+    shown(page_of(user.console, url("kafka/record", name="pending", partition=0, offset=0)), 404)
 
 
 def test_create_and_configure_a_topic(user: Session) -> None:
@@ -278,7 +278,7 @@ def test_create_and_configure_a_topic(user: Session) -> None:
     user.page.follow("a[href*=extend]")
     user.send(partitions=5)
     wait_until(lambda: len(user.kafka(lambda kafka: kafka.topic("made")).partitions) == 5, 60, "the partitions")
-    assert "already exists" in submit(user.console + url("kafka/create"), topic="made").text
+    assert "already exists" in submit(page_of(user.console, url("kafka/create")), topic="made").text
 
 
 def test_each_record_is_produced_once(user: Session) -> None:
@@ -291,7 +291,7 @@ def test_each_record_is_produced_once(user: Session) -> None:
     user.lose_response("kafka", "Produce", topic="typed")
     # These are the requests of a double click. The third follows them.
     body = "String(new URLSearchParams(new FormData(byId('form')))).replaceAll('%0A', '%0D%0A')"
-    post = f"fetch(byId('form').action, {{method: 'POST', body: {body}}})"
+    post = f"fetch(withToken(byId('form').action), {{method: 'POST', body: {body}}})"
     user.page.run(f"Promise.all([{post}, {post}])")
     user.send()
     user.sees("The record was produced", "Partition 1, offset 0")
@@ -374,7 +374,7 @@ def test_create_edit_and_delete_check_the_version(user: Session, service: str) -
     user.open(f"{service}/create")
     user.send(name=name, value="first")
     assert user.read(service, name) == b"first"
-    assert submit(user.console + url(f"{service}/create"), name=name, value="again").status == 409
+    assert submit(page_of(user.console, url(f"{service}/create")), name=name, value="again").status == 409
     user.page.follow("a[href*='/edit']")
     user.page.until("byId('form') && !byId('view').dataset.url")
     user.replace(service, name, b"theirs")
@@ -443,12 +443,12 @@ def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
     with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=60) as consul:
         session = consul.put("/session/create", json={"Checks": []}).json()["ID"]
         assert consul.put("/kv/locked", params={"acquire": session, "flags": 2**64 - 1}).json()
-        assert submit(user.console + url("consul/edit", name="locked"), value="edited").status == 303
+        assert submit(page_of(user.console, url("consul/edit", name="locked")), value="edited").status == 303
         (entry,) = consul.get("/kv/locked").json()
         assert (entry["Session"], entry["Flags"]) == (session, 2**64 - 1)
     with Client(user.at["kv"], timeout=60) as store, store.lease(600) as lease:
         store.put("leased", b"", lease=lease)
-        assert submit(user.console + url("kv/edit", name="leased"), value="edited").status == 303
+        assert submit(page_of(user.console, url("kv/edit", name="leased")), value="edited").status == 303
         item = store.get("leased")
         assert item is not None
         assert (item.value, item.lease) == (b"edited", lease.id)
@@ -472,8 +472,8 @@ def test_a_lost_response_is_reported_as_neither_a_failure_nor_a_conflict(user: S
 def test_a_change_of_controller_does_not_hide_that_a_topic_existed(user: Session) -> None:
     user.kafka(lambda kafka: kafka.create_topic("twice", 1))
     rule = {"service": "kafka", "action": "error", "operation": "CreateTopics", "error": "NOT_CONTROLLER"}
-    assert get(user.console + url("faults/rules"), body=json.dumps(rule).encode()).status == 201
-    response = submit(user.console + url("kafka/create"), topic="twice", partitions=5)
+    assert get(page_of(user.console, url("faults/rules")), body=json.dumps(rule).encode()).status == 201
+    response = submit(page_of(user.console, url("kafka/create")), topic="twice", partitions=5)
     user.check_that_it_was_lost()
     assert "already exists" in response.text
 
@@ -500,19 +500,22 @@ def test_a_repeated_write_that_was_overwritten_is_not_denied(user: Session, monk
 def test_saving_a_znode_without_data_keeps_it_null(user: Session) -> None:
     shell = partial(Commands().output, "tool", "zookeeper-shell", user.at["zookeeper"])
     assert Commands().run("tool", "zookeeper-shell", user.at["zookeeper"], "create", "/null")[0] == 0
-    assert submit(user.console + url("zookeeper/edit", name="/null"), value="").status == 303
+    assert submit(page_of(user.console, url("zookeeper/edit", name="/null")), value="").status == 303
     assert shell("get", "/null").split()[-1] == b"null"
 
 
 def test_only_the_consoles_own_forms_may_write(user: Session) -> None:
     form, body = url("kv/create"), b"once=1&name=forged&value=&value_format=text"
     for header in ({"Origin": "http://other.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "same-site"}):
-        assert get(user.console + form, header, body).status == 403
-    assert get(user.console + form, {"Host": "rebound.example", "Origin": "http://rebound.example"}, body).status == 403
-    assert get(f"{user.console}{form}?{body.decode()}").status == 200
-    assert get(user.console + form, body=body.replace(b"forged", b"%ff")).status == 400
-    assert get(user.console + form, body=body.replace(b"name=forged", b"name.hex=ff")).status == 400
-    assert get(user.console + form, {"Content-Length": str(9 << 20)}, body).status == 413
+        assert get(page_of(user.console, form), header, body).status == 403
+    assert (
+        get(page_of(user.console, form), {"Host": "rebound.example", "Origin": "http://rebound.example"}, body).status
+        == 403
+    )
+    assert get(page_of(user.console, f"{form}?{body.decode()}")).status == 200
+    assert get(page_of(user.console, form), body=body.replace(b"forged", b"%ff")).status == 400
+    assert get(page_of(user.console, form), body=body.replace(b"name=forged", b"name.hex=ff")).status == 400
+    assert get(page_of(user.console, form), {"Content-Length": str(9 << 20)}, body).status == 413
     with Ui("--data-dir", str(user.data_dir)) as ui:
         assert "kv/create" not in shown(ui.url + url("kv/keys"))
         for path in FORMS:

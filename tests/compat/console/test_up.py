@@ -13,7 +13,7 @@ import httpx
 import psutil
 import pytest
 from tests.support.browser import CHROMIUM, Page
-from tests.support.console import DOCUMENT, HUGE, LONG_TOPIC, ORDERS, PAGES, Ui, console_of, fill, get, shown
+from tests.support.console import DOCUMENT, HUGE, LONG_TOPIC, ORDERS, PAGES, Ui, console_of, fill, get, page_of, shown
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
@@ -38,7 +38,7 @@ class Running(NamedTuple):
     data_dir: Path
     endpoints: dict[str, list[str]]
     console: str
-    """The console's URL, without the final slash."""
+    """The console's URL, with its token."""
     processes: int
     """The number of the supervisor's children before the first request to the console."""
 
@@ -53,7 +53,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
         endpoints = up.services()
         console = console_of(up)
         fill(endpoints)
-        yield Running(up, folder, endpoints, console.removesuffix("/"), len(up.members()))
+        yield Running(up, folder, endpoints, console, len(up.members()))
     finally:
         up.end()
 
@@ -70,24 +70,24 @@ def consoles(cluster: Running) -> list[psutil.Process]:
 
 def test_the_console_starts_on_demand(cluster: Running) -> None:
     assert cluster.processes == 9, "only eight members and the proxy of Redis run until a browser connects"
-    shown(cluster.console + PAGES["keys"])
+    shown(page_of(cluster.console, PAGES["keys"]))
     (first,) = consoles(cluster)
     first.terminate()
     wait_until(lambda: not first.is_running(), 60, "the end of the console")
     assert not consoles(cluster)
-    shown(cluster.console + PAGES["keys"])
+    shown(page_of(cluster.console, PAGES["keys"]))
 
 
 @pytest.mark.soak
 def test_an_idle_console_exits(cluster: Running) -> None:
-    shown(cluster.console + PAGES["overview"])
+    shown(page_of(cluster.console, PAGES["overview"]))
     (console,) = consoles(cluster)
     wait_until(lambda: not console.is_running(), 120, "the end of the idle console")
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_every_view_is_small_and_escapes_markup(cluster: Running, name: str) -> None:
-    text = shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)
+    text = shown(page_of(cluster.console, PAGES[name]), 404 if name == "missing" else 200)
     assert len(text) < 200_000
     assert "<i class=x>" not in text, "stored markup must be escaped"
 
@@ -96,8 +96,8 @@ def test_every_view_is_small_and_escapes_markup(cluster: Running, name: str) -> 
     "name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.soak) for name in PAGES]
 )
 def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page: Page, name: str) -> None:
-    shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)
-    page.open(cluster.console + PAGES[name])
+    shown(page_of(cluster.console, PAGES[name]), 404 if name == "missing" else 200)
+    page.open(page_of(cluster.console, PAGES[name]))
     page.run("for (const one of document.querySelectorAll('details')) one.open = true")
     assert page.run("document.querySelector('i')") is None, "stored markup must be escaped"
     assert "\u202e" not in page.run("document.body.innerText"), "stored text must not reverse the page"
@@ -135,7 +135,7 @@ def test_paging_from_a_position_shows_each_record_once(
     found: list[int] = []
     following: list[str] = [url("kafka/topic", name="orders", **start)]
     while following:
-        html = shown(cluster.console + following[0].replace("&amp;", "&"))
+        html = shown(page_of(cluster.console, following[0].replace("&amp;", "&")))
         found += orders(html)
         following = re.findall(r'rel="next" href="([^"]+)"', html)
     assert found == list(expected)
@@ -149,7 +149,7 @@ def test_the_tail_follows_and_keeps_an_open_record(cluster: Running, page: Page)
             await kafka.produce("tail", [NewRecord(value)] * count)
 
     asyncio.run(produce(b'{"id":12345678901234567890123}'))
-    page.open(cluster.console + url("kafka/topic", name="tail"))
+    page.open(page_of(cluster.console, url("kafka/topic", name="tail")))
     page.until("byId('record-0-0') && (byId('record-0-0').open = true)")
     page.run("byId('seek').offset.value = 7")
     asyncio.run(produce(b"second"))
@@ -174,13 +174,13 @@ def test_views_show_the_stored_data(cluster: Running, page: Page) -> None:
         (PAGES["master"], cluster.endpoints["redis"][0]),
         (url("kafka/topic", name="orders", time="noon"), "Invalid request", "time is 'noon'"),
     ):
-        page.open(cluster.console + target)
+        page.open(page_of(cluster.console, target))
         page.until(f"{texts!r}.every(text => byId('view').innerText.replaceAll('\\n', '').includes(text))")
 
 
 def test_values_are_downloaded_whole_and_never_as_a_page(cluster: Running) -> None:
     for offset, value in enumerate((DOCUMENT, HUGE)):
-        target = cluster.console + url("kafka/record", name=LONG_TOPIC, partition=0, offset=offset, download=1)
+        target = page_of(cluster.console, url("kafka/record", name=LONG_TOPIC, partition=0, offset=offset, download=1))
         assert shown(target) == value.decode()
     assert get(target).headers["Content-Disposition"].startswith("attachment")
 
@@ -202,7 +202,7 @@ def test_a_prepared_transaction_is_shown(cluster: Running, page: Page, tmp_path:
     )
     asyncio.run(branch(True))
     try:
-        assert gtid.text in shown(cluster.console + PAGES["transactions"])
+        assert gtid.text in shown(page_of(cluster.console, PAGES["transactions"]))
         with Ui("--kv", address, "--txn", str(tmp_path / "txn.toml")) as ui:
             page.open(ui.printed)
             page.follow("nav a[href$=transactions]")
@@ -214,8 +214,8 @@ def test_a_prepared_transaction_is_shown(cluster: Running, page: Page, tmp_path:
 def test_other_sites_can_neither_read_nor_inject_faults(cluster: Running) -> None:
     assert get(cluster.console, {"Host": "rebound.example"}).status == 403
     for header in ({"Origin": "http://other.example"}, {"Sec-Fetch-Site": "same-site"}):
-        assert get(cluster.console + PAGES["faults"], header, b"fault=kill&member=kv/1").status == 403
-    assert get(cluster.console + PAGES["faults"], body=b"fault=shutdown").status == 400
+        assert get(page_of(cluster.console, PAGES["faults"]), header, b"fault=kill&member=kv/1").status == 403
+    assert get(page_of(cluster.console, PAGES["faults"]), body=b"fault=shutdown").status == 400
     policy = get(cluster.console).headers["Content-Security-Policy"]
     assert "default-src 'none'" in policy
     assert "unsafe" not in policy
@@ -267,7 +267,7 @@ def test_a_server_on_another_port_gets_nothing_that_opens_the_console(cluster: R
 
 
 def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: Page) -> None:
-    page.open(cluster.console + url("faults", service="zookeeper"))
+    page.open(page_of(cluster.console, url("faults", service="zookeeper")))
     row = "[...document.querySelectorAll('tr:has(form)')].find(row => row.innerText.includes('leader'))"
     leader = page.until(f"{row}?.cells[0].innerText")
     form = f"form[aria-label='{leader}']"
@@ -282,19 +282,19 @@ def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: P
             # One lane ends with the killed member's outage, and another with the new leader.
             page.until("['.bad', '.accent'].every(tone => document.querySelector(`.lanes svg > ${tone}:last-of-type`))")
             assert page.run("document.querySelectorAll('#timeline line').length") == 1
-            assert "config" in shown(cluster.console + PAGES["znode"]), "the other members serve"
+            assert "config" in shown(page_of(cluster.console, PAGES["znode"])), "the other members serve"
             wait_until(lambda: "1 member down" in shown(cluster.console), 60, "the overview reports the member")
         if fault == "pause":
             # A paused member must not block a network fault.
-            assert get(cluster.console + PAGES["faults"], body=b"fault=heal").status == 303
+            assert get(page_of(cluster.console, PAGES["faults"]), body=b"fault=heal").status == 303
         page.follow(remedy)
     page.until("byId('view').querySelector('table').innerText.match(/leader|follower/g)?.length == 3")
     assert not page.errors
 
 
 def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None:
-    api, key = cluster.console + url("faults/rules"), f"http://{cluster.endpoints['consul'][0]}/v1/kv/faulty"
-    page.open(cluster.console + url("faults", service="consul"))
+    api, key = page_of(cluster.console, url("faults/rules")), f"http://{cluster.endpoints['consul'][0]}/v1/kv/faulty"
+    page.open(page_of(cluster.console, url("faults", service="consul")))
     fields = {"action": "error", "operation": "GET", "key": "faulty", "error": "503"}
     page.run(f"Object.entries({fields}).forEach(([name, value]) => byId('new-rule').elements[name].value = value)")
     page.follow("[value=add_rule]")
@@ -307,7 +307,7 @@ def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None
         assert http.post(api, json=rule, headers={"Origin": "http://other.example"}).status_code == 403
         for invalid in ([rule], {**rule, "do": "shutdown"}, {**rule, "error": 200}):
             assert http.post(api, json=invalid).status_code == 400
-        assert http.delete(api, params={"id": http.post(api, json=rule).json()["id"]}).status_code == 409
+        assert http.delete(f"{api}&id={http.post(api, json=rule).json()['id']}").status_code == 409
         assert http.post(api, json=rule).status_code == 201
         assert http.get(key).status_code == 503
         assert [removed["fired"] for removed in http.delete(api).json()] == [1]

@@ -12,7 +12,7 @@ import pytest
 from redis import Redis, RedisError
 from tests.support.browser import CHROMIUM, Page
 from tests.support.clusters import running_cluster, store_client, zookeeper_spec
-from tests.support.console import Ui, get, shown
+from tests.support.console import Ui, get, page_of, shown
 from tests.support.processes import wait_until
 
 from quorate.console.query import url
@@ -25,7 +25,7 @@ class WriterCard:
     """The writer of one service, as the page shows it."""
 
     def __init__(self, ui: Ui, service: str) -> None:
-        self.page, self._service = ui.url + url("faults", service=service), service
+        self.page, self._service = page_of(ui.printed, url("faults", service=service)), service
         self.html = ""
 
     def post(self, **fields: str) -> int:
@@ -174,7 +174,7 @@ def test_live_counts_in_a_browser(tmp_path: Path) -> None:
     with (
         running_cluster(zookeeper=zookeeper_spec(3)) as cluster,
         Ui("--data-dir", cluster.data_dir, "--faults") as ui,
-        Page(ui.url + url("faults"), tmp_path, 360) as page,
+        Page(page_of(ui.printed, url("faults")), tmp_path, 360) as page,
     ):
         page.follow("#writer [name=mode]")
         page.until(f"{acknowledged} > {unverified}")
@@ -185,5 +185,7 @@ def test_live_counts_in_a_browser(tmp_path: Path) -> None:
         page.follow("#writer [name=stop]")
         page.until("document.querySelector('#writer [name=mode]') !== null")
         assert page.run(f"[{lost}, {unverified}]") == [0, 0]
-        wait_until(lambda: "quorate-writer" not in shown(ui.url + url("zookeeper")), TIMEOUT_S, "the deletion")
+        wait_until(
+            lambda: "quorate-writer" not in shown(page_of(ui.printed, url("zookeeper"))), TIMEOUT_S, "the deletion"
+        )
         assert not page.errors

@@ -158,7 +158,10 @@ def test_a_rule_that_never_fired_fails_a_command_that_succeeds(start: Start, end
 HTTP_CLIENT = """
 import http.client, json, os, urllib.error, urllib.request
 
+login = {"Authorization": "Bearer " + os.environ["QUORATE_FAULTS_TOKEN"]}
+
 def send(method, url, body=None, **headers):
+    headers = login | headers if url.startswith(faults) else headers
     request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)
     try:
         response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120)
@@ -169,13 +172,15 @@ def send(method, url, body=None, **headers):
 faults, key = os.environ["QUORATE_FAULTS_URL"], os.environ["CONSUL_HTTP_ADDR"] + "/v1/kv/a"
 rule = {"service": "consul", "action": "error", "operation": "GET", "key": "a", "error": 503}
 assert send("POST", f"{faults}/rules", rule, Origin="http://other.example")[0] == 403
+assert send("POST", f"{faults}/rules", rule, Authorization="")[0] == 403
+assert send("GET", f"{faults}/requests", Authorization="")[0] == 403
 assert send("POST", f"{faults}/rules", rule)[0] == 201
 assert send("GET", f"{key}b")[0] == 404
 status, text = send("GET", f"{faults}/wait?id=1&timeout=0")
 assert status == 409 and "1 x GET path=/v1/kv/ab" in text, text
 waits = [http.client.HTTPConnection(faults.split("/")[2]) for _ in range(12)]
 for wait in waits:
-    wait.request("GET", "/ui/faults/wait?id=1")
+    wait.request("GET", "/ui/faults/wait?id=1", headers=login)
 assert send("GET", f"{faults}/rules")[0] == 200  # The waits block no other request.
 assert send("GET", key)[0] == 503
 assert {wait.getresponse().status for wait in waits} == {200}

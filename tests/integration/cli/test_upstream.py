@@ -21,11 +21,13 @@ from kazoo.exceptions import ConnectionLoss
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.clusters import running_cluster, zookeeper_spec
+from tests.support.console import Ui, get
 from tests.support.processes import free_ports
 from tests.support.upstream import original, start_proxies
 
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
+from quorate.ensembles.producer import Ensembles
 from quorate.ensembles.upstream import Upstream
 from quorate.errors import QuorateError, UsageError
 from quorate.testing import Cluster, Kafka, Sentinel
@@ -148,6 +150,12 @@ def test_run_resets_only_the_services_that_it_has_started(parts: ServiceSet) -> 
     assert done.returncode == 0, done.stderr
     assert "ZOOKEEPER_HOSTS=127.0.0.1:" in done.stdout
     assert f"ZOOKEEPER_HOSTS={address}\n" not in done.stdout
+
+
+def test_a_console_for_upstream_servers_requires_a_token(parts: ServiceSet) -> None:
+    proxy = Ensembles(upstream={"zookeeper": parts.upstream["zookeeper"]})
+    with Cluster._of(proxy) as cluster, Ui("--data-dir", cluster.data_dir) as ui:
+        assert get(ui.url).status == 403
 
 
 def test_wrong_servers_are_reported(parts: ServiceSet, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -93,9 +93,7 @@ func (c *Cluster) send(t testing.TB, method, path string, body []byte) int {
 	t.Helper()
 	request, err := http.NewRequest(method, c.Get(t, "QUORATE_FAULTS_URL")+path, bytes.NewReader(body))
 	check(t, err)
-	if token := c.variables["QUORATE_FAULTS_TOKEN"]; token != "" {
-		request.Header.Set("Authorization", "Bearer "+token)
-	}
+	request.Header.Set("Authorization", "Bearer "+c.Get(t, "QUORATE_FAULTS_TOKEN"))
 	response, err := http.DefaultClient.Do(request)
 	check(t, err)
 	defer response.Body.Close()

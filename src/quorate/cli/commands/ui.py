@@ -90,12 +90,13 @@ def run(arguments: argparse.Namespace) -> int:
     """Print the console's URL, and serve until SIGINT or SIGTERM. Raises UsageError."""
     transactions = load(arguments.txn) if arguments.txn else None
     endpoints, data_dir = _endpoints_from_flags(arguments), ""
+    has_upstream = False
     if endpoints and (arguments.data_dir or arguments.faults):
         raise UsageError("--data-dir and --faults are for `quorate up`, and cannot be combined with addresses")
     if not endpoints:
         try:
             cluster = discovery.find(arguments.data_dir)
-            endpoints, data_dir = _discovered(cluster), cluster.data_dir
+            endpoints, data_dir, has_upstream = _discovered(cluster), cluster.data_dir, cluster.has_upstream
         except discovery.NotRunningError as error:
             if transactions is None or arguments.data_dir or arguments.faults:
                 raise UsageError(f"{error}; for other servers, use --{', --'.join(_ENDPOINTS)}") from None
@@ -107,6 +108,7 @@ def run(arguments: argparse.Namespace) -> int:
     token = os.environ.get(console_launcher.TOKEN, "")
     # Without a token, the console would lend its credentials, or its place in the network, to other users.
     privileged = transactions is not None or any(access.secret or access.tls for access in endpoints.values())
+    privileged = privileged or arguments.faults or has_upstream
     # Only the console that `quorate up` starts on loopback may write without one.
     if not token and (privileged or not is_loopback(host) or (arguments.write and not on_demand)):
         token = console_launcher.new_token()

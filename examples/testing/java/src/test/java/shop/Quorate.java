@@ -69,9 +69,7 @@ public final class Quorate implements AfterEachCallback {
     private JsonNode send(String method, String path, String body) throws IOException, InterruptedException {
         var request = HttpRequest.newBuilder(URI.create(get("QUORATE_FAULTS_URL") + path))
                 .method(method, HttpRequest.BodyPublishers.ofString(body));
-        if (variables().containsKey("QUORATE_FAULTS_TOKEN")) {
-            request.header("Authorization", "Bearer " + get("QUORATE_FAULTS_TOKEN"));
-        }
+        request.header("Authorization", "Bearer " + get("QUORATE_FAULTS_TOKEN"));
         var response = HTTP.send(request.build(), HttpResponse.BodyHandlers.ofString());
         JsonNode result = JSON.readTree(response.body());
         if (response.statusCode() >= 300) {
