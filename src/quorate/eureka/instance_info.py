@@ -9,14 +9,15 @@ from typing import Any, Final
 
 from quorate.common.time_units import SECOND
 from quorate.eureka.statuses import SOURCE, UNKNOWN, status
+from quorate.eureka.xml_codec import CLASS, ENABLED, TEXT
 from quorate.registry.state.records import Instance
 from quorate.registry.timings import LEASE_DURATION, RENEWAL_INTERVAL
 
 LOCALHOST: Final = "127.0.0.1"
 
 DATA_CENTER_CLASS: Final = "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"
-_OWN_DATA_CENTER: Final = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
-_EMPTY_MAP: Final = {"@class": "java.util.Collections$EmptyMap"}
+_OWN_DATA_CENTER: Final = {CLASS: DATA_CENTER_CLASS, "name": "MyOwn"}
+_EMPTY_MAP: Final = {CLASS: "java.util.Collections$EmptyMap"}
 
 ADDRESSES: Final = (
     "appGroupName",
@@ -84,10 +85,12 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
         result["sid"] = known["sid"]
     result["status"] = status(instance)
     result["overriddenStatus"] = instance.override or UNKNOWN
-    result["port"] = {"$": port[0], "@enabled": _boolean(port[1])}
-    result["securePort"] = {"$": secure_port[0], "@enabled": _boolean(secure_port[1])}
+    result["port"] = {TEXT: port[0], ENABLED: _boolean(port[1])}
+    result["securePort"] = {TEXT: secure_port[0], ENABLED: _boolean(secure_port[1])}
     result["countryId"] = known.get("countryId", 1)
-    result["dataCenterInfo"] = known.get("dataCenterInfo", _OWN_DATA_CENTER)
+    center = known.get("dataCenterInfo", _OWN_DATA_CENTER)
+    # The registry stores JSON, in which a key has no type.
+    result["dataCenterInfo"] = {CLASS if key == CLASS else key: value for key, value in center.items()}
     result["leaseInfo"] = {
         "renewalIntervalInSecs": known.get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND),
         "durationInSecs": known.get("durationInSecs", LEASE_DURATION // SECOND),

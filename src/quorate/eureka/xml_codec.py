@@ -1,11 +1,10 @@
 """Converts between Eureka's XML and the values of its JSON.
 
 Both have the same fields in the same order. The XML attribute ``enabled`` is the JSON key ``@enabled``, and the text of
-an element with attributes is the key ``$``.
+an element with attributes is the key ``$``. Only a key of the type ``MarkupKey`` is encoded so: all others are data.
 """
 
 import re
-from functools import lru_cache
 from html import escape
 from typing import Any
 from xml.parsers import expat
@@ -13,10 +12,20 @@ from xml.parsers import expat
 DEPTH_MAX = 16
 ELEMENTS_MAX = 100_000
 
-_NAME = re.compile(r"[A-Za-z_][\w.\-]*")
-_NOT_IN_NAMES = re.compile(r"[^\w.\-]|^[^A-Za-z_]")
+# XML allows fewer letters in names than Unicode has. These ranges are valid in all its editions.
+_LETTERS = "\u00c0-\u00d6\u00d8-\u00f6\u00f8-\u0131\u0410-\u044f\u3041-\u3094\u30a1-\u30fa\u4e00-\u9fa5\uac00-\ud7a3"
+_NOT_IN_NAMES = re.compile(rf"[^A-Za-z0-9_.\-{_LETTERS}]|^[^A-Za-z_]")
 _NOT_IN_TEXTS = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 _IN_ATTRIBUTES = str.maketrans({'"': "&quot;", "\n": "&#10;", "\r": "&#13;", "\t": "&#9;"})
+
+
+class MarkupKey(str):
+    """A key that stands for an attribute, or for an element's text. Clients cannot create one."""
+
+    __slots__ = ()
+
+
+TEXT, CLASS, ENABLED = MarkupKey("$"), MarkupKey("@class"), MarkupKey("@enabled")
 
 
 def element(name: str, value: Any) -> str:
@@ -28,21 +37,20 @@ def element(name: str, value: Any) -> str:
         return f"<{name}>{_encode_text(value)}</{name}>"
     attributes, inner = "", []
     for key, part in value.items():
-        if key == "$":
+        if key is TEXT:
             inner.append(_encode_text(part))
-        elif key[:1] == "@":
+        elif isinstance(key, MarkupKey):
             attributes += f' {key[1:]}="{_encode_text(part).translate(_IN_ATTRIBUTES)}"'
         else:
             inner.append(element(key, part))
     return f"<{name}{attributes}>{''.join(inner)}</{name}>" if inner else f"<{name}{attributes}/>"
 
 
-@lru_cache(1000)
 def _encode_name(name: str) -> str:
     """Return a valid element name. Metadata keys become element names, and may contain any character."""
     if name == "overriddenStatus":
         return "overriddenstatus"
-    if _NAME.fullmatch(name):
+    if name.isascii() and name.isidentifier():
         return name
     return _NOT_IN_NAMES.sub(lambda found: f"_.{ord(found[0]):04x}", name) or "_"
 

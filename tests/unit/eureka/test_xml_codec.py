@@ -1,18 +1,46 @@
 """The XML codec, with Eureka's documents and with hostile ones."""
 
-import pytest
+from xml.etree.ElementTree import fromstring
 
-from quorate.eureka.xml_codec import DEPTH_MAX, element, parse
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from quorate.eureka.instance_info import instance_info
+from quorate.eureka.statuses import SOURCE
+from quorate.eureka.xml_codec import CLASS, DEPTH_MAX, ENABLED, TEXT, element, parse
+from quorate.registry.state.records import Instance
 
 
 def test_round_trip() -> None:
     value = {
-        "port": {"@enabled": "true", "$": "80"},
+        "port": {ENABLED: "true", TEXT: "80"},
         "metadata": {"a": "<&>\"'", "zone": "é"},
-        "empty": {"@class": "x"},
+        "empty": {CLASS: "x"},
         "instance": ["1", "2"],
     }
     assert parse(element("root", value).encode()) == {"root": value}
+
+
+def structure(metadata: dict[str, str]) -> list[object]:
+    """Return the number of children and the attributes of each element of an instance."""
+    center = {"@class": "Amazon", "name": "Amazon", "metadata": metadata}
+    instance = Instance("web", "one", "node", meta=metadata, extra={SOURCE: {"dataCenterInfo": center}})
+    root = fromstring(element("instance", instance_info(instance, "")).encode())
+    return [(len(one), one.attrib) for one in root.iter()]
+
+
+_TEXTS = st.text(st.characters() | st.sampled_from("@$<>&\"' :=/a"))
+
+
+@given(st.dictionaries(_TEXTS, _TEXTS))
+@example({"@class": "x", "@a b": "x", "$": "x", "m²": "x", "a:b": "]]>"})
+def test_any_metadata_gives_valid_xml_with_the_same_structure(metadata: dict[str, str]) -> None:
+    assert structure(metadata) == structure({f"key{number}": "value" for number in range(len(metadata))})
+
+
+def test_every_character_gives_a_valid_name() -> None:
+    assert len(fromstring(element("a" + "".join(map(chr, range(0x10100))), "").encode())) == 0
 
 
 def test_invalid_xml_names_and_characters_are_escaped() -> None:
