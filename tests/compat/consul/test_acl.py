@@ -18,6 +18,7 @@ from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.acl.rights import PUBLIC
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
 from quorate.consul.endpoints.store_routes import endpoints as store_endpoints
@@ -276,7 +277,7 @@ def test_no_endpoint_leaks_data_to_an_anonymous_client(ours: Server) -> None:
     names = ("db", "dbx", "ext", "any", "db/a", "?recurse", "db-query/execute", "{query}", "{session}")
     leaks = {}
     for path, endpoint in paths.items():
-        if "GET" in endpoint.methods.split(",") and not endpoint.public:
+        if "GET" in endpoint.methods.split(",") and endpoint.right is not PUBLIC:
             for name in names if path.endswith("/") else ("",):
                 _, text = ours.send("GET", path.removeprefix("/v1/") + name, "", "")
                 if any(secret in text for secret in ("1.2.3.4", '"dbx"', '"MQ=="', '"serfHealth"', '"db"')):

@@ -1,15 +1,10 @@
 """A blocking query is authorized with the permissions that its token has when the response is sent."""
 
-import json
-
 from tests.support.registry import Member, call, run_members
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.catalog import acl_filter
 from quorate.consul.endpoints.acl.token_store import POLICIES, TOKENS, TokenStore
 from quorate.registry.registry import Transaction
-
-SERVICES = b'{"db":[],"web":[]}'
 
 
 def test_request_permissions_follow_every_change_of_the_token() -> None:
@@ -27,7 +22,7 @@ def test_request_permissions_follow_every_change_of_the_token() -> None:
             assert await call(transact, plan) is None
 
         def seen(authorizer: Authorizer) -> list[str]:
-            return list(json.loads(backend.acl_filter_cache.part(authorizer, acl_filter.services, SERVICES)))
+            return [service for service in ("db", "web") if authorizer.allows("service", service)]
 
         await allow("first", "web")
         first = access.resolve("first")

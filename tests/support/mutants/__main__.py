@@ -28,7 +28,8 @@ SAFETY_CODE = """
     transactions/protocol transactions/logs transactions/database_log
     sentinel/monitor
     registry/state
-    consul/acl consul/endpoints/acl consul/catalog/acl_filter.py consul/agent/token_cache.py consul/agent/tokens.py
+    consul/acl consul/endpoints/acl consul/agent/token_cache.py consul/agent/tokens.py consul/http/router.py
+    consul/catalog/listing.py consul/catalog/blocking_queries.py consul/endpoints/txn
     kafka/apis/authorization kafka/apis/admin/acls.py kafka/controller/acls.py kafka/metadata/acls.py
     kafka/security/authorizer.py
     sentinel/commands/acl.py sentinel/server/acl.py sentinel/server/users.py

@@ -1,71 +1,175 @@
-"""A response keeps only the entries that its token may read."""
+"""A response keeps only the entries that its token may read, and a write needs the right to all that it changes."""
 
-import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from tests.support.virtual_agents import Cluster
 
-from quorate.consul.acl.resolver import Authorizer
-from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.catalog import acl_filter
-from quorate.consul.catalog.acl_filter import AclFilter, AclFilterCache
+from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.acl.rules import Rules
+from quorate.consul.catalog import query_params
 
-READER = Authorizer(
-    rules=Rules(
-        parse(" ".join(f'{kind} "shown" {{ policy = "read" }}' for kind in ("node", "service", "event"))), False
+NAMES = ("shown", "hidden")
+HIDDEN_ID = "11111111-1111-1111-1111-111111111111"
+ALL_NODES = 'node_prefix "" { policy = "read" } '
+ALL_SERVICES = 'service_prefix "" { policy = "read" } '
+LISTS = {
+    "catalog/nodes": "Node",
+    "catalog/service/shown": "Node",
+    "catalog/node/shown": "ID",
+    "catalog/node-services/shown": "ID",
+    "health/service/shown": "Node.Node",
+    "health/checks/shown": "Node",
+    "health/node/shown": "Node",
+    "health/state/any": "Node",
+    "health/state/critical": "Node",
+}
+"""The lists with both kinds of entries, each with a selector for filters."""
+
+
+def writes(*kinds: str) -> str:
+    return " ".join(f'{kind}_prefix "shown" {{ policy = "write" }}' for kind in kinds)
+
+
+def node(name: str, verb: str = "set", **fields: str) -> dict[str, Any]:
+    return {"Node": {"Verb": verb, "Node": {"Node": name, "Address": "10.0.0.1", **fields}}}
+
+
+def service(on: str, name: str, id_: str, verb: str = "set") -> dict[str, Any]:
+    return {"Service": {"Verb": verb, "Node": on, "Service": {"Service": name, "ID": id_}}}
+
+
+def check(on: str, id_: str, of: str = "", verb: str = "set") -> dict[str, Any]:
+    return {"Check": {"Verb": verb, "Check": {"Node": on, "CheckID": id_, "ServiceID": of}}}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Cluster:
+    """Two nodes, each with a check and with two services that have a check. No test changes them."""
+    cluster = Cluster(access=AclResolver(True, "root"))
+    cluster.add_tokens(
+        {
+            "some": writes("node", "service", "event"),
+            "nodes": ALL_NODES + writes("service"),
+            "services": ALL_SERVICES + writes("node"),
+            "all": ALL_NODES + ALL_SERVICES,
+            "revoked": writes("node", "service"),
+            "none": "",
+        }
     )
-)
-PAIRS = [(node, service) for node in ("shown", "hidden") for service in ("shown", "hidden")]
-SHOWN, HIDDEN = {"Service": "shown"}, {"Service": "hidden"}
-NO_NODE = {"Node": None, "Services": None}
+    operations = [node("shown"), node("hidden", ID=HIDDEN_ID)]
+    for on in NAMES:
+        operations += [check(on, "own"), *[service(on, name, name) for name in NAMES]]
+        operations += [check(on, name, name) for name in NAMES]
+        cluster.leader.put(f"/v1/event/fire/{on}", token="root")
+    cluster.leader.put("/v1/txn", operations, "root")
+    return cluster
+
+
+def read(cluster: Cluster, target: str, token: str) -> tuple[list[str], bool]:
+    """Return which of the names are in the body, and whether the response is marked as filtered."""
+    response = cluster.leader.request("GET", f"/v1/{target}", token=token).response
+    assert response is not None
+    assert response.status == 200
+    marked = "X-Consul-Results-Filtered-By-ACLs" in dict(response.headers)
+    return [name for name in NAMES if name.encode() in response.body], marked
+
+
+@pytest.mark.parametrize("path", [*LISTS, "catalog/services", "event/list"])
+def test_an_entry_needs_read_access_to_everything_that_it_names(cluster: Cluster, path: str) -> None:
+    expected = {"root": ([*NAMES], False), "some": (["shown"], True), "none": ([], True), "": ([], False)}
+    for _ in ("built", "cached"):
+        assert {token: read(cluster, path, token) for token in expected} == expected
+
+
+def test_access_to_all_of_one_type_does_not_cover_the_other(cluster: Cluster) -> None:
+    assert read(cluster, "health/service/shown", "services") == (["shown"], True)
+    assert read(cluster, "health/service/HIDDEN", "nodes") == ([], True)
+    assert read(cluster, "health/node/shown", "nodes") == (["shown"], True)
+    assert read(cluster, "catalog/services?filter=Node != x", "nodes") == (["shown"], False)
+
+
+def test_only_a_selected_entry_counts_as_hidden(cluster: Cluster) -> None:
+    assert read(cluster, "health/service/shown?tag=other", "some") == ([], False)
+
+
+def test_a_hidden_node_looks_like_a_missing_one(cluster: Cluster) -> None:
+    assert cluster.leader.get("/v1/catalog/node/hidden", "some") is None
+    assert cluster.leader.get("/v1/catalog/node-services/hidden", "some") == {"Node": None, "Services": None}
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_a_filter_sees_no_hidden_entry(cluster: Cluster, path: str) -> None:
+    seen: list[object] = []
+    with patch.object(query_params, "compile_filter", lambda *_: seen.append):
+        read(cluster, f"{path}?filter={LISTS[path]} == seen", "some")
+    assert [name for name in NAMES if name in repr(seen)] == ["shown"]
+
+
+@pytest.mark.parametrize("tokens", [("some", "some"), ("all", "root")])
+def test_clients_with_equal_rights_share_a_body(cluster: Cluster, tokens: tuple[str, str]) -> None:
+    calls = [cluster.leader.send("GET", "/v1/health/state/any?stale&filter=Node != y", token=one) for one in tokens]
+    cluster.world.until(lambda: all(call.response for call in calls))
+    assert calls[0].json
+    assert len({id(call.response and call.response.body) for call in calls}) == 1
+
+
+def test_rights_that_end_while_a_list_is_built_show_nothing(cluster: Cluster) -> None:
+    def revoke(entry: object) -> bool:
+        cluster.leader.requests[-1].authorizer.replace_rules(Authorizer(rules=Rules([], False)))
+        return True
+
+    with patch.object(query_params, "compile_filter", lambda *_: revoke):
+        assert read(cluster, "health/state/any?filter=Node != z", "revoked") == ([], False)
+
+
+TAKEOVERS = {
+    "rename a node": node("shown-2", ID=HIDDEN_ID),
+    "set a node": node("hidden"),
+    "delete a node": node("hidden", "delete"),
+    "add a service": service("shown", "hidden", "new"),
+    "rename a service": service("shown", "shown", "hidden"),
+    "delete a service by its ID": service("shown", "shown", "hidden", "delete"),
+    "add a check to a service": check("shown", "new", "hidden"),
+    "add a check to a node": check("hidden", "new"),
+    "add a check to a missing node": check("missing", "new"),
+    "take the check of a service": check("shown", "hidden", "shown"),
+    "take the check of a node": check("hidden", "own", "shown"),
+    "give a check away": check("shown", "shown", "hidden"),
+    "delete a check": check("shown", "hidden", verb="delete"),
+    "delete a missing check": check("shown", "new", "hidden", "delete"),
+}
+
+
+@pytest.mark.parametrize("name", TAKEOVERS)
+def test_a_transaction_needs_the_rights_to_the_old_and_the_new_owner(cluster: Cluster, name: str) -> None:
+    found = cluster.leader.request("PUT", "/v1/txn", [TAKEOVERS[name], node("missing", "get")], "some")
+    assert found.json["Errors"] == [{"OpIndex": 0, "What": "Permission denied"}]
+
+
+def test_a_transaction_returns_only_readable_records(cluster: Cluster) -> None:
+    reads = [one for name in NAMES for one in (node(name, "get"), service("shown", name, name, "get"))]
+    results = cluster.leader.request("PUT", "/v1/txn", reads, "some").json["Results"]
+    assert (len(results), "hidden" in repr(results)) == (2, False)
 
 
 @pytest.mark.parametrize(
-    ("shown", "entries"),
+    ("path", "fields"),
     [
-        (acl_filter.nodes, [{"Node": "shown"}, {"Node": "hidden"}]),
-        (acl_filter.events, [{"Name": "shown"}, {"Name": "hidden"}]),
-        (acl_filter.catalog_services, [{"Node": node, "ServiceName": service} for node, service in PAIRS]),
-        (acl_filter.checks, [{"Node": node, "ServiceName": service} for node, service in PAIRS]),
-        (acl_filter.checks, [{"Node": node, "ServiceName": ""} for node in ("shown", "hidden")]),
-        (acl_filter.instances, [{"Node": {"Node": node}, "Service": {"Service": service}} for node, service in PAIRS]),
+        ("register", {"Node": "shown-2", "ID": HIDDEN_ID}),
+        ("register", {"Node": "missing"}),
+        ("register", {"Node": "hidden", "Address": "10.0.0.2"}),
+        ("register", {"Service": {"Service": "hidden", "ID": "new"}}),
+        ("register", {"Service": {"Service": "shown", "ID": "hidden"}}),
+        ("register", {"Check": {"CheckID": "new", "ServiceID": "hidden"}}),
+        ("register", {"Check": {"CheckID": "hidden", "ServiceID": "shown"}}),
+        ("register", {"Node": "hidden", "SkipNodeUpdate": True, "Check": {"CheckID": "own", "ServiceID": "shown"}}),
+        ("deregister", {"Node": "hidden"}),
+        ("deregister", {"Node": "hidden", "ServiceID": "hidden"}),
+        ("deregister", {"Node": "hidden", "CheckID": "own"}),
     ],
 )
-def test_an_entry_needs_read_access_to_everything_that_it_names(shown: AclFilter, entries: list[Any]) -> None:
-    assert shown(READER, entries) == entries[:1]
-
-
-@pytest.mark.parametrize(
-    ("found", "expected"),
-    [
-        (None, None),
-        (NO_NODE, NO_NODE),
-        ({"Node": {"Node": "hidden"}, "Services": {"a": SHOWN}}, None),
-        ({"Node": {"Node": "hidden"}, "Services": [SHOWN]}, NO_NODE),
-        (
-            {"Node": {"Node": "shown"}, "Services": {"a": SHOWN, "b": HIDDEN}},
-            {"Node": {"Node": "shown"}, "Services": {"a": SHOWN}},
-        ),
-        ({"Node": {"Node": "shown"}, "Services": [SHOWN, HIDDEN]}, {"Node": {"Node": "shown"}, "Services": [SHOWN]}),
-    ],
-)
-def test_a_hidden_node_looks_like_a_missing_one_and_a_hidden_service_is_omitted(found: Any, expected: Any) -> None:
-    assert acl_filter.services_of_node(READER, found) == expected
-
-
-def body(*services: str) -> bytes:
-    return json.dumps({name: [] for name in services}).encode()
-
-
-def test_a_body_without_hidden_entries_is_returned_itself() -> None:
-    whole = body("shown")
-    assert AclFilterCache().part(READER, acl_filter.services, whole) is whole
-
-
-def test_clients_share_a_filtered_body_until_newer_ones_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(acl_filter, "_KEPT_BYTES_MAX", 100)
-    cache, bodies = AclFilterCache(), [body("shown", f"hidden-{number}") for number in range(3)]
-    parts = [cache.part(READER, acl_filter.services, one) for one in bodies]
-    assert parts == [b'{"shown":[]}'] * 3
-    shared = [cache.part(READER, acl_filter.services, bodies[at]) is parts[at] for at in (2, 1, 0)]
-    assert shared == [True, True, False]
+def test_a_registration_needs_the_same_rights(cluster: Cluster, path: str, fields: dict[str, Any]) -> None:
+    body = {"Node": "shown", "Address": "10.0.0.1", **fields}
+    assert cluster.leader.request("PUT", f"/v1/catalog/{path}", body, "some").status == 403

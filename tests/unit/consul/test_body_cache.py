@@ -97,7 +97,7 @@ def test_keys_count_against_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> N
     cache, keys = BodyCache(), [(letter * 10_000,) for letter in "abc"]
     for key in (keys[0], keys[1], keys[0], keys[2], ("too large" * 10_000,)):
         assert cache.get(key, 1, lambda: b"[]") == b"[]"
-    assert [cache.has(key, 1) for key in keys] == [True, False, True]
+    assert [cache.find(key, 1) is not None for key in keys] == [True, False, True]
 
 
 _NUMBERS = st.integers(0, (1 << 64) - 1)

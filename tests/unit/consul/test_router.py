@@ -7,6 +7,7 @@ import pytest
 from tests.support.virtual_consul import Exchange, VirtualConsul
 
 from quorate.common.environment import Environment
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.responses import json_response
@@ -26,10 +27,12 @@ class Catalog:
 
     def endpoints(self) -> dict[str, Endpoint]:
         return {
-            "/v1/catalog/service/": Endpoint("GET", self.show),
-            "/v1/catalog/late": Endpoint("GET", lambda request, rest: LateRead(self, request).start()),
-            "/v1/agent/service/": Endpoint("GET", self.port),
-            "/v1/agent/service/register": Endpoint("PUT", self.register, 100, "https://registry.test/limits"),
+            "/v1/catalog/service/": Endpoint("GET", self.show, PER_RESOURCE),
+            "/v1/catalog/late": Endpoint("GET", lambda request, rest: LateRead(self, request).start(), PER_RESOURCE),
+            "/v1/agent/service/": Endpoint("GET", self.port, PER_RESOURCE),
+            "/v1/agent/service/register": Endpoint(
+                "PUT", self.register, PER_RESOURCE, 100, "https://registry.test/limits"
+            ),
         }
 
     def register(self, request: Request, rest: str) -> Response:

@@ -188,7 +188,7 @@ def test_without_acls_no_request_waits_for_a_server() -> None:
     assert not agent.link.access.resolve("any").restricted
 
 
-def test_a_full_cache_drops_unknown_tokens_first_and_then_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_cache_keeps_no_unknown_token_and_drops_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(token_cache, "_CACHE_MAX", 3)
     site = Site(token_ttl=60.0, down_policy="allow")
     assert site.read() == 200
@@ -197,6 +197,9 @@ def test_a_full_cache_drops_unknown_tokens_first_and_then_the_oldest(monkeypatch
     third = site.cluster.leader.request("PUT", "/v1/acl/token", WEB_IDENTITY, "root").json["SecretID"]
     assert site.read(third) == 200
     assert site.read("unknown") == 403, "the response must not evict itself, or down_policy would apply"
+    assert site.read_at_once("root") == 200
+    fourth = site.cluster.leader.request("PUT", "/v1/acl/token", WEB_IDENTITY, "root").json["SecretID"]
+    assert site.read(fourth) == 200
     assert [site.read_at_once(secret) for secret in ("root", site.secret, third)] == [0, 200, 200]
 
 

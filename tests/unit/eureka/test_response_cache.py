@@ -5,6 +5,7 @@ from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.registry.instances import register
 from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.listing import JSON, Format
@@ -20,7 +21,7 @@ def test_only_the_safeguards_list_a_new_instance_at_once(safeguards: bool) -> No
     with VirtualServers() as servers:
         registry, settings = servers.registries[1], EurekaSettings(safeguards=safeguards)
         eureka = EurekaEndpoints(registry.env, registry, settings, Backlog(registry.env), ACLS_DISABLED)
-        servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request))})
+        servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request), PER_RESOURCE)})
         servers.until(lambda: registry.loaded, "the member has been current", 5)
 
         def listed() -> list[bool]:

@@ -9,6 +9,7 @@ from tests.support.virtual_servers import VirtualServers
 from lab.simulation.registry.instances import register
 from quorate.common.time_units import SECOND
 from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.http.router import Endpoint, Router
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.settings import EurekaSettings
@@ -96,7 +97,7 @@ def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: Vir
 def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(servers: VirtualServers) -> None:
     registry = servers.registries[1]
     eureka = EurekaEndpoints(registry.env, registry, EurekaSettings(), Backlog(registry.env), ACLS_DISABLED)
-    servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request))})
+    servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request), PER_RESOURCE)})
     servers.until(lambda: registry.loaded, "the member has been current", 5)
     assert servers.request(1, "GET", "/eureka/apps/delta").status == 200
     servers.cut_off(1)

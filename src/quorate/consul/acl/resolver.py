@@ -69,6 +69,10 @@ class Authorizer:
         """Return whether every resource whose name starts with ``prefix`` may be read, or written."""
         return self._rules is None or self._rules.allows_prefix(kind, prefix, write)
 
+    def allows_any(self, kind: str) -> bool:
+        """Return False if no resource of this type may be read."""
+        return self._rules is None or self._rules.allows_any(kind)
+
     def require(self, kind: str, name: str = "", *, write: bool = False) -> None:
         """Raise HttpError 403 unless the access is allowed."""
         if not self.allows(kind, name, write=write):

@@ -14,7 +14,8 @@ Source: Consul's documentation ("ACL Rules") and the behavior of Consul 1.8.7.
 
 import logging
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from quorate.consul import hcl
@@ -68,6 +69,24 @@ class Rules:
         below = [policy for name, policy in self._prefixes.get(kind, {}).items() if name.startswith(prefix)]
         below += [policy for (of, name), policy in self._exact.items() if of == kind and name.startswith(prefix)]
         return all(self._permits(policy, kind, write) for policy in (self._by_prefix(kind, prefix), *below))
+
+    def allows_any(self, kind: str) -> bool:
+        """Return False if no resource of this type may be read, so that a list need not look at any."""
+        return kind in self._granted or self._permits(self._by_prefix(kind, ""), kind, False)
+
+    @cached_property
+    def _granted(self) -> set[str]:
+        return {rule.kind for rule in self.rules if rule.policy != DENY}
+
+    @cached_property
+    def reads_all(self) -> set[str]:
+        """The types of which every resource may be read."""
+        return {kind for kind in NAMED_RESOURCES if self.allows_prefix(kind, "", False)}
+
+    @cached_property
+    def digest(self) -> str:
+        """A short text that is equal only for equal rules, whose tokens may share a response."""
+        return blake2b(repr((self.rules, self.default_allow)).encode(), digest_size=32).hexdigest()
 
     def _by_prefix(self, kind: str, name: str) -> str:
         """Return the policy of the longest matching prefix, or an empty string."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.common.names import Resolve, no_dns
+from quorate.consul.acl.rights import PER_RESOURCE, Right
 from quorate.consul.agent.agent_link import AgentLink
 from quorate.consul.agent.aliases import AliasChecks
 from quorate.consul.agent.cached_reads import CachedReads, is_cached_read
@@ -77,8 +78,8 @@ class LocalAgent:
         journal.commit(lambda error: None)
         own = {
             **agent_endpoints(env, self.state, config.check_output_max_size),
-            "/v1/agent/self": Endpoint("GET", self._describe),
-            "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
+            "/v1/agent/self": Endpoint("GET", self._describe, Right("agent", config.node_name)),
+            "/v1/agent/token/": Endpoint("PUT", self._tokens.update, PER_RESOURCE),
         }
         self.router = Router({**own, **self.link.endpoints(), **endpoints}, self.link.access, config.datacenter)
         self._authorized = self.link.access.guard(self.router)
@@ -148,7 +149,6 @@ class LocalAgent:
     def _describe(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/self``."""
         config = self.config
-        request.authorizer.require("agent", config.node_name)
         services, checks = self.state.counts()
         return json_response(
             {
@@ -182,6 +182,6 @@ def _body_limits(limits: Limits, forward: message.Router) -> Router:
     """Return the routes with their own size limits. As in Consul, the agent that a client calls applies them."""
     value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
-    snapshot = Endpoint("PUT", lambda request, rest: forward(request), CLIENT_SNAPSHOT_MAX)
+    snapshot = Endpoint("PUT", lambda request, rest: forward(request), PER_RESOURCE, CLIENT_SNAPSHOT_MAX)
     others = {path: snapshot._replace(body_max=limit, setting=f"{OPTIONS_URL}#{name}") for path, limit, name in routes}
     return Router({**others, SNAPSHOT_PATH: snapshot, EUREKA_PATH: snapshot._replace(body_max=EUREKA_BODY_MAX)})

@@ -11,6 +11,7 @@ from quorate.common.environment import Environment
 from quorate.common.names import Resolve
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consul.acl.resolver import token_of
+from quorate.consul.acl.rights import PER_RESOURCE, PUBLIC, Right
 from quorate.consul.agent.failover import Failover
 from quorate.consul.agent.journal import Done
 from quorate.consul.agent.server_pool import LOCAL, ServerPool
@@ -248,10 +249,10 @@ class AgentLink:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path. ``force-leave`` is checked and carried out by a server."""
         return {
-            "/v1/agent/members": Endpoint("GET", self._list_members),
-            "/v1/agent/join/": Endpoint("PUT", self._join),
-            "/v1/agent/leave": Endpoint("PUT", self._leave),
-            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, public=True),
+            "/v1/agent/members": Endpoint("GET", self._list_members, PER_RESOURCE),
+            "/v1/agent/join/": Endpoint("PUT", self._join, Right("agent", self.member.name)),
+            "/v1/agent/leave": Endpoint("PUT", self._leave, Right("agent", self.member.name)),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, PUBLIC),
         }
 
     def describe_member(self) -> dict[str, Any]:
@@ -281,7 +282,6 @@ class AgentLink:
         return pending
 
     def _join(self, request: Request, rest: str) -> Pending:
-        request.authorizer.require("agent", self.member.name, write=True)
         if BOOLEANS.get(request.argument("wan") or ""):
             raise HttpError(500, "cannot join the WAN: several datacenters are not supported")
         has_port = is_host_port(rest) and not is_address(rest)
@@ -305,7 +305,6 @@ class AgentLink:
         return Response(200)
 
     def _leave(self, request: Request, rest: str) -> Pending:
-        request.authorizer.require("agent", self.member.name, write=True)
         pending = Pending()
 
         def left() -> None:

@@ -146,10 +146,13 @@ class TokenCache(AclResolver):
             self._cache[secret] = _Cached(None, 1)
         elif before is not None:
             self._cache[secret] = before._replace(expires=0)
-        if len(self._cache) > _CACHE_MAX:
-            # Unknown tokens go first, so that they cannot displace the entries that an outage will need.
-            unknown = (key for key, cached in self._cache.items() if cached.authorizer is None and key != secret)
+        if response.status == 200 and len(self._cache) > _CACHE_MAX:
+            # Deleted tokens go first, so that they cannot displace the entries that an outage will need.
+            unknown = (key for key, cached in self._cache.items() if cached.authorizer is None)
             del self._cache[next(unknown, next(iter(self._cache)))]
         waiting = self._fetching.pop(secret)
         while waiting:
             waiting.pop(0)()
+        if before is None and response.status == DENIED[0]:
+            # Any client can invent tokens of any length, and the next request asks the servers again anyway.
+            del self._cache[secret]

@@ -2,7 +2,7 @@
 
 ``definitions``, ``register_request``, ``json``
     conversion between Consul's JSON and the registry's records;
-``filters``, ``selectors``, ``query_params``, ``acl_filter``
+``filters``, ``selectors``, ``query_params``, ``listing``
     filtering of responses by ``?filter=``, other parameters and ACLs;
 ``backend``, ``blocking_queries``, ``topics``, ``response_cache``
     ID lookup, reads and writes, and caching.

@@ -1,26 +1,23 @@
 """Adapts the registry for Consul's endpoints: finds nodes, services and checks, and caches responses."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import checks_of
+from quorate.consul.catalog.listing import ROWS_PER_STEP, Listing, Row
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import HttpError
-from quorate.consul.http.body_cache import BodyCache
+from quorate.consul.http.body_cache import BodyCache, CacheKey
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Response
 from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
 from quorate.registry.state.hosts import derived_node
 from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node, Record
 from quorate.registry.state.replica import Plan
-
-_READ_OPTIONS = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
-"""The parameters that do not select the entries of a list."""
 
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
@@ -91,7 +88,6 @@ class CatalogBackend:
         self.bodies = BodyCache()
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
-        self.acl_filter_cache = AclFilterCache()
         self.watches = TopicWatches(self.catalog, CONSUL_SERVICE, self._is_server)
         registry.reload_listeners.append(self.watches.notify_all)
         for service in self.catalog.services().values():
@@ -209,28 +205,22 @@ class CatalogBackend:
             self._last = key, Response(200, body, JSON, (*headers(index, self.leaderless_ms), *extra))
         return self._last[1]
 
-    def cached_list(
-        self, request: Request, make: Callable[[], bytes], service: str = "", *, only_nodes: bool = False
-    ) -> tuple[int, Callable[[], bytes]]:
-        """Return the index and the body of a list, as a ``ListReader`` does. Equal requests share the body.
+    def rows(self, instances: Sequence[Instance]) -> Iterable[Row]:
+        """Return a row for each instance. Its record is the instance with its node as it is now."""
+        if len(instances) <= ROWS_PER_STEP:
+            return [(one.node, one.service, (one, self.node_of(one))) for one in instances]
+        nodes = self.nodes()
+        return ((one.node, one.service, (one, nodes.get(one.node) or self.node_of(one))) for one in instances)
 
-        ``make`` builds it before ACLs apply. It may read the whole catalog. With ``service``, it may read only that
-        service and its nodes, and with ``only_nodes`` only the nodes. The body is kept until that part changes.
-        """
-        service = self.service_name(service)
-        index = self.index_of(service) if service else self.catalog.index
-
-        def body() -> bytes:
-            selection = repr([pair for pair in request.query if pair[0] not in _READ_OPTIONS])
-            if only_nodes:
-                return self.bodies.get((request.path, selection), self.node_changes, make)
-            if service not in ("", CONSUL_SERVICE):
-                return self.bodies.get((request.path, service, selection), index, make)
-            # The servers' ports can change without the catalog.
-            servers = repr([(one.node, one.port) for one in self.instances(CONSUL_SERVICE)])
-            return self.bodies.get((request.path, service, selection, servers), self.catalog.changes, make)
-
-        return index, body
+    def version_of(self, listing: Listing, service: str) -> tuple[CacheKey, int]:
+        """Return a part of a list's cache key, and its version. ``service`` has the catalog's spelling."""
+        if listing.only_nodes:
+            return (), self.node_changes
+        if service not in ("", CONSUL_SERVICE):
+            return (service,), self.index_of(service)
+        # The servers' ports can change without the catalog.
+        servers = repr([(one.node, one.port) for one in self.instances(CONSUL_SERVICE)])
+        return (service, servers), self.catalog.changes
 
     # ---- writes
 

@@ -2,15 +2,20 @@
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
-from quorate.consul.catalog.acl_filter import AclFilter
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.acl.rules import Rules
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.listing import Listing, PartialBody, build
+from quorate.consul.catalog.near import Origin
 from quorate.consul.catalog.topics import Topic, table
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
-from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import mark_filtered
+from quorate.consul.http.body_cache import CacheKey
+from quorate.consul.http.parameters import has, staleness
+from quorate.consul.http.responses import learns_of_hidden, mark_filtered
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.state.rows import Table
 
@@ -18,10 +23,8 @@ log = logging.getLogger(__name__)
 
 _BATCH_SIZE: Final = 32
 """The number of clients that get a response before other work runs."""
-ListReader = Callable[[], tuple[int, Callable[[], bytes]]]
-"""Returns the current index, and a function that builds the JSON body."""
-Preparation = Callable[[], Iterator[None] | None]
-"""Returns the work to run in time slices before the body is built, or None if there is little."""
+_READ_OPTIONS: Final = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
+"""The parameters that do not select the entries of a list."""
 
 
 class CatalogQuery(BlockingQuery):
@@ -65,110 +68,153 @@ def read_tables(
     return CatalogQuery(backend, request, [table(one.name) for one in tables], reader).start()
 
 
-class SharedQuery:
-    """A list for which many clients can wait with one watch.
+def consistency_header(request: Request) -> tuple[tuple[str, str], ...]:
+    """Return the header that names the consistency mode of a list. Raises HttpError."""
+    return _EXTRA["stale" if staleness(request) else "consistent" if has(request, "consistent") else "leader"]
 
-    Args:
-        backend: The catalog to read.
-        topics: The changes that wake the clients.
-        reader: Reads the list.
-        parts: Prepares a large body in time slices.
+
+class Lists:
+    """Serves lists. Clients share a watch while they wait, and those with equal rights share a body.
+
+    After its response, nothing remains of a request whose client may read no row.
     """
 
-    def __init__(
-        self, backend: CatalogBackend, topics: Sequence[Topic], reader: ListReader, parts: Preparation = lambda: None
-    ) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self.backend = backend
-        self.topics = topics
-        self.reader = reader
-        self.parts = parts
-        self._waiting: dict[_ListQuery, None] = {}
+        self._waiting: dict[tuple[Topic, ...], tuple[Callable[[], None], dict[_ListQuery, None]]] = {}
+        """The callback of each watch, and its clients."""
+        self._building: dict[tuple[CacheKey, int], list[_ListQuery]] = {}
+        """The clients of each body that is being built, by its key and version."""
 
-    def read(self, request: Request, acl_filter: AclFilter | None) -> Pending:
-        """Serve one client. ``acl_filter`` is None if every client may see the whole list. Raises HttpError."""
-        return _ListQuery(self, request, acl_filter).start()
+    def read(self, request: Request, listing: Listing, origin: Origin | None = None) -> Pending:
+        """Serve one client. ``origin`` is the node by which the list is sorted. Raises HttpError."""
+        return _ListQuery(self, request, listing, origin).start()
 
-    def join(self, read: "_ListQuery") -> None:
+    def join(self, topics: tuple[Topic, ...], query: "_ListQuery") -> None:
         """Add a waiting client. The caller has just read the catalog."""
-        if not self._waiting:
-            self.backend.watches.add(self.topics, self._changed)
-        self._waiting[read] = None
+        if topics not in self._waiting:
+            changed = partial(self._changed, topics)
+            self._waiting[topics] = changed, {}
+            self.backend.watches.add(topics, changed)
+        self._waiting[topics][1][query] = None
 
-    def leave(self, read: "_ListQuery") -> None:
-        """Remove a waiting client."""
-        self._waiting.pop(read, None)
-        if not self._waiting:
-            self.backend.watches.remove(self.topics, self._changed)
+    def leave(self, topics: tuple[Topic, ...], query: "_ListQuery") -> None:
+        """Remove a client, if it waits."""
+        if topics in self._waiting:
+            queries = self._waiting[topics][1]
+            queries.pop(query, None)
+            if not queries:
+                self._end_watch(topics)
 
-    def _changed(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        self.backend.watches.remove(self.topics, self._changed)
-        self.backend.backlog.run_parts(self._respond_in_batches(list(waiting)))
+    def _end_watch(self, topics: tuple[Topic, ...]) -> list["_ListQuery"]:
+        changed, queries = self._waiting.pop(topics)
+        self.backend.watches.remove(topics, changed)
+        return list(queries)
 
-    def _respond_in_batches(self, reads: Sequence["_ListQuery"]) -> Iterator[None]:
-        for start in range(0, len(reads), _BATCH_SIZE):
-            while (parts := self.parts()) is not None:
-                yield from parts
-            self._respond([read for read in reads[start : start + _BATCH_SIZE] if not read.finished])
+    def _changed(self, topics: tuple[Topic, ...]) -> None:
+        self.backend.backlog.run_parts(_in_batches(self._end_watch(topics), _ListQuery.wake))
+
+    def request_body(self, query: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> None:
+        """Deliver the body to ``query``: from the cache, from a build in progress, or from a new one."""
+        if (body := self.backend.bodies.find(key, version)) is not None:
+            query.deliver(body)
+        elif (key, version) in self._building:
+            self._building[key, version].append(query)
+        else:
+            steps = self._build(query, key, version, rules)
+            # The first step takes the rows, so it must run while ``version`` is current.
+            for _ in steps:
+                self.backend.backlog.run_parts(steps)
+                break
+
+    def _build(self, first: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> Iterator[None]:
+        queries = self._building[key, version] = [first]
+        steps = build(first.listing, Authorizer(rules=rules), first.has_filter)
+        body = None
+        try:
+            while not all(query.finished for query in queries):
+                next(steps)
+                yield
+        except StopIteration as end:
+            body, readable = end.value
+            if readable:
+                self.backend.bodies.put(key, version, body)
+        except Exception:
+            # A bug fails only these requests.
+            log.exception("requests failed")
+        del self._building[key, version]
+        yield from _in_batches(queries, lambda query: query.deliver(body))
+
+
+def _in_batches(queries: Sequence["_ListQuery"], call: Callable[["_ListQuery"], None]) -> Iterator[None]:
+    for count, query in enumerate(queries, 1):
+        query.guarded(partial(call, query))
+        if count % _BATCH_SIZE == 0 or query.has_filter:
             yield
 
-    def _respond(self, reads: Sequence["_ListQuery"]) -> None:
-        """Respond to these clients, or let them wait again. A bug fails only their requests."""
-        try:
-            index, make = self.reader()
-            body = None
-            for read in reads:
-                if read.is_satisfied_by(index):
-                    body = make() if body is None else body
-                    read.respond(read.response(index, body))
-                else:
-                    read.watch()
-        except Exception:
-            log.exception("requests failed")
-            for read in reads:
-                if not read.finished:
-                    read.respond(error_response(500))
 
-
-def read_list(
-    backend: CatalogBackend, request: Request, topics: Sequence[Topic], reader: ListReader, acl_filter: AclFilter | None
-) -> Pending:
-    """Serve a blocking query that no other client shares. The arguments are those of ``SharedQuery``."""
-    return SharedQuery(backend, topics, reader).read(request, acl_filter)
+def _effective_rules(rules: Rules | None, service: str) -> Rules | None:
+    """Return None if the rules hide nothing in a list, so that all such tokens share one body."""
+    if rules is None or "node" not in rules.reads_all:
+        return rules
+    reads_services = rules.allows("service", service, False) if service else "service" in rules.reads_all
+    return None if reads_services else rules
 
 
 class _ListQuery(CatalogQuery):
-    def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
-        backend = shared.backend
-        super().__init__(backend, request, (), _nothing)
-        mode = "stale" if self._staleness else "consistent" if has(request, "consistent") else "leader"
-        self._extra = _EXTRA[mode]
-        self._shared = shared
+    def __init__(self, lists: Lists, request: Request, listing: Listing, origin: Origin | None) -> None:
+        super().__init__(lists.backend, request, (), _nothing)
+        self.listing = listing
+        self.has_filter = bool(request.argument("filter"))
+        self._extra = consistency_header(request)
+        self._lists = lists
         self._request = request
-        self._acl_filter = acl_filter
+        self._selection = repr([origin, *[pair for pair in request.query if pair[0] not in _READ_OPTIONS]])
+        self._read_at: tuple[int, Rules | None] = 0, None
+        """The index and the token's rules when the body was requested."""
+
+    def wake(self) -> None:
+        """Read again after a change, unless the timeout has already started a read."""
+        if self._watching:
+            self._watching = False
+            self.read()
 
     def read(self) -> None:
-        shared = self._shared
-        index, body = shared.reader()
-        parts = shared.parts() if self.is_satisfied_by(index) else None
-        if parts is None:
-            self.found(index, lambda: self.response(index, body()))
-        else:
-            self._backend.backlog.run_parts(parts, lambda: self._guarded(self.read))
+        backend, request = self._backend, self._request
+        # The service may appear, with another spelling, while the query waits.
+        service = backend.service_name(self.listing.service)
+        index = backend.index_of(service) if service else backend.catalog.index
+        if not self.is_satisfied_by(index):
+            self._watching = True
+            self.watch()
+            return
+        self._read_at = index, request.authorizer.rules
+        if not request.authorizer.allows_any(self.listing.resource) and not learns_of_hidden(request):
+            self.deliver(self.listing.empty)
+            return
+        rules = _effective_rules(request.authorizer.rules, service)
+        scope, version = backend.version_of(self.listing, service)
+        key = request.path, self._selection, "" if rules is None else rules.digest, *scope
+        self._lists.request_body(self, key, version, rules)
 
-    def response(self, index: int, body: bytes) -> Response:
-        """Return the response with the part of ``body`` that this client may read."""
-        request = self._request
-        if self._acl_filter is None or not request.authorizer.restricted:
-            return self._backend.response(index, body, self._extra)
-        shown = self._backend.acl_filter_cache.part(request.authorizer, self._acl_filter, body)
-        return mark_filtered(request, self._backend.response(index, shown, self._extra), shown is not body)
+    def deliver(self, body: bytes | None) -> None:
+        """Respond with the requested body. None means that building it has failed."""
+        index, rules = self._read_at
+        current = self._request.authorizer.rules
+        if body is None:
+            self.respond(error_response(500))
+        elif current is not None and (rules is None or rules.digest != current.digest):
+            # The token may have lost rights while the body was built.
+            self.read()
+        else:
+            response = self._backend.response(index, body, self._extra)
+            self.respond(mark_filtered(self._request, response, isinstance(body, PartialBody)))
 
     def watch(self) -> None:
-        self._shared.join(self)
+        self._lists.join(tuple(self.listing.topics), self)
 
     def unwatch(self) -> None:
-        self._shared.leave(self)
+        self._lists.leave(tuple(self.listing.topics), self)
 
 
 def _nothing() -> QueryResult:

@@ -1,50 +1,29 @@
 """The ``near`` parameter. Quorate has no network coordinates, so only the named node's entries move to the front."""
 
-import json
-from collections.abc import Callable
+from typing import NamedTuple
 
-from quorate.consul.catalog.backend import encode_json
-from quorate.consul.catalog.json import JsonObject
 from quorate.consul.http.parameters import node_of_request
-from quorate.net.http.message import Pending, Request, Response
-
-_Handler = Callable[[Request, str], Pending]
+from quorate.net.http.message import Request
 
 
-def nearest_first(request: Request, near: str, entries: list[JsonObject]) -> list[JsonObject]:
-    """Return the entries with those of one node first, and otherwise in their order.
+class Origin(NamedTuple):
+    """The node whose entries come first, by its lower-case name or address."""
 
-    ``near`` is a node's name, "_agent" for the caller's node, or "_ip" for the node with the caller's address.
+    value: str
+    is_address: bool
+
+    def is_far(self, name: str, address: str) -> bool:
+        """Return whether this is another node."""
+        return (address if self.is_address else name).lower() != self.value
+
+
+def origin_of(request: Request, default: str = "") -> Origin | None:
+    """Return the origin that ``?near=`` names, or None.
+
+    The value is a node's name, "_agent" for the caller's node, or "_ip" for the node with the caller's address.
     """
-    field, origin = "Node", node_of_request(request) if near == "_agent" else near
+    near = request.argument("near") or default
     if near == "_ip":
         forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
-        field, origin = "Address", forwarded or request.peer[0]
-
-    def is_far(entry: JsonObject) -> bool:
-        node = entry["Node"] if isinstance(entry["Node"], dict) else entry
-        return str(node.get(field)).lower() != origin.lower()
-
-    return sorted(entries, key=is_far)
-
-
-def with_near(handler: _Handler) -> _Handler:
-    """Wrap an endpoint that lists nodes, instances or checks, so that it applies ``?near=``."""
-
-    def handle(request: Request, rest: str) -> Pending:
-        near = request.argument("near")
-        if not near:
-            return handler(request, rest)
-        found = handler(request, rest)
-        pending = Pending(found.cancel)
-
-        def respond(response: Response) -> None:
-            if response.status == 200:
-                body = encode_json(nearest_first(request, near, json.loads(response.body)))
-                response = Response(200, body, response.content_type, response.headers)
-            pending.respond(response)
-
-        found.attach(respond)
-        return pending
-
-    return handle
+        return Origin((forwarded or request.peer[0]).lower(), True)
+    return Origin((node_of_request(request) if near == "_agent" else near).lower(), False) if near else None

@@ -1,18 +1,22 @@
-"""Caches the encoded JSON of each instance for the responses that list a service.
+"""Lists the instances of a service, and caches the encoded JSON of each.
 
 An entry is encoded once while its instance and node are unchanged. A change of one instance among thousands therefore
 encodes only that one, however many clients wait.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
+from quorate.consul.catalog import topics
+from quorate.consul.catalog.backend import encode_json
+from quorate.consul.catalog.blocking_queries import Lists
+from quorate.consul.catalog.filters import Kind
 from quorate.consul.catalog.json import JsonObject, is_passing
-from quorate.registry.state.catalog import Catalog
+from quorate.consul.catalog.listing import Listing, Row
+from quorate.consul.catalog.near import origin_of
+from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, tags
+from quorate.net.http.message import Pending, Request
 from quorate.registry.state.records import Instance, Key, Node
-
-_BATCH_SIZE: Final = 50
-"""The number of entries that are encoded in one time slice."""
 
 
 class _Entry(NamedTuple):
@@ -22,58 +26,50 @@ class _Entry(NamedTuple):
     passing: bool
 
 
-class EntryCache:
-    """The encoded entries of one endpoint.
+class InstanceList:
+    """An endpoint that lists a service.
 
-    ``node_of`` returns an instance's node, ``entry`` builds the JSON object of both, and ``encode`` encodes it.
+    ``entry`` builds the JSON object of an instance from it, its node and the datacenter. ``kind`` is the object's type.
     """
 
-    def __init__(
-        self,
-        catalog: Catalog,
-        node_of: Callable[[Instance], Node],
-        entry: Callable[[Instance, Node], JsonObject],
-        encode: Callable[[object], bytes],
-    ) -> None:
-        self._catalog = catalog
-        self._node_of = node_of
+    def __init__(self, lists: Lists, entry: Callable[[Instance, Node, str], JsonObject], kind: Kind) -> None:
+        self._lists = lists
+        self._backend = lists.backend
         self._build_entry = entry
-        self._encode = encode
+        self._kind = kind
         self._entries: dict[Key, _Entry] = {}
-        catalog.listeners.append(self._changed)
+        self._backend.catalog.listeners.append(self._changed)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         self._entries.pop(key, None)
 
-    def body(self, instances: Sequence[Instance], passing: bool = False) -> bytes:
-        """Return the JSON list of the instances. With ``passing``, include only those whose checks all pass."""
-        entries = [self._entry(instance) for instance in instances]
-        return b"[%s]" % b",".join([entry.text for entry in entries if entry.passing or not passing])
+    def read(self, request: Request, service: str, passing: bool = False) -> Pending:
+        """Serve one client. With ``passing``, list only the instances whose checks all pass. Raises HttpError."""
+        backend, origin = self._backend, origin_of(request)
+        required_tags, meta, predicate = tags(request), node_meta(request), filter_of(request, self._kind)
 
-    def parts(self, instances: Sequence[Instance]) -> Iterator[None] | None:
-        """Return the encoding work to run in time slices before ``body``, or None if there is little."""
-        if len(instances) <= _BATCH_SIZE:
-            return None
-        missing = [instance for instance in instances if not self._known(instance)]
-        return self._write(missing) if len(missing) > _BATCH_SIZE else None
+        def rows() -> Iterable[Row]:
+            return backend.rows(backend.instances(backend.service_name(service)))
 
-    def _write(self, instances: Sequence[Instance]) -> Iterator[None]:
-        for start in range(0, len(instances), _BATCH_SIZE):
-            for instance in instances[start : start + _BATCH_SIZE]:
-                if self._catalog.instance(instance.key) is instance:
-                    self._entry(instance)
-            yield
+        def entries(record: tuple[Instance, Node]) -> list[tuple[bool, bytes]]:
+            instance, node = record
+            if (required_tags and not has_tags(instance, required_tags)) or (meta and not has_meta(node, meta)):
+                return []
+            if predicate is not None and not predicate(self._build_entry(instance, node, backend.datacenter)):
+                return []
+            entry = self._entry(instance, node)
+            is_far = origin is not None and origin.is_far(node.name, node.address)
+            return [(is_far, entry.text)] if entry.passing or not passing else []
 
-    def _known(self, instance: Instance) -> _Entry | None:
-        found = self._entries.get(instance.key)
-        good = found is not None and found.instance is instance and found.node == self._node_of(instance)
-        return found if good else None
+        return self._lists.read(request, Listing(topics.of_service(service), rows, entries, service=service), origin)
 
-    def _entry(self, instance: Instance) -> _Entry:
-        found = self._known(instance)
-        if found is None:
-            node = self._node_of(instance)
-            entry = self._build_entry(instance, node)
-            found = _Entry(instance, node, self._encode(entry), is_passing(entry.get("Checks", ())))
-            self._entries[instance.key] = found
+    def _entry(self, instance: Instance, node: Node) -> _Entry:
+        key = instance.key
+        found = self._entries.get(key)
+        if found is None or found.instance is not instance or found.node != node:
+            entry = self._build_entry(instance, node, self._backend.datacenter)
+            found = _Entry(instance, node, encode_json(entry), is_passing(entry.get("Checks", ())))
+            # The instance may have gone since the list began, and then nothing would remove its entry.
+            if self._backend.catalog.instance(key) is instance:
+                self._entries[key] = found
         return found

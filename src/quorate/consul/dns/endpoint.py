@@ -5,6 +5,7 @@ from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 from quorate.common.toml import Table
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, pack_frames, unpack_frames
 from quorate.consul.dns.settings import DnsSettings, load
@@ -17,6 +18,9 @@ from quorate.net.http.message import Request, Response
 
 if TYPE_CHECKING:
     from quorate.consul.dns.server import DnsServer
+
+_CACHED_BYTES_MAX = 4096
+"""Longer settings are not cached, because any client can send them."""
 
 
 class DnsEndpoint:
@@ -34,14 +38,14 @@ class DnsEndpoint:
 
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path."""
-        return {PATH: Endpoint("POST", self._handle, BODY_MAX, barrier=False)}
+        return {PATH: Endpoint("POST", self._handle, PER_RESOURCE, BODY_MAX, barrier=False)}
 
     def _handle(self, request: Request, rest: str) -> Response:
         if not self._backend.registry.loaded:
             raise HttpError(500, NO_LEADER)
         try:
             encoded, query, *resolved = unpack_frames(request.body, 2)
-            settings = _settings(encoded)
+            settings = (_cached_settings if len(encoded) <= _CACHED_BYTES_MAX else _settings)(encoded)
         except (ValueError, RecursionError, ConfigError) as error:
             raise HttpError(400, f"Invalid DNS request: {error}") from None
         lookup = Lookup(query, has(request, "tcp"), resolved, request.headers.get(NODE_HEADER, ""))
@@ -51,7 +55,9 @@ class DnsEndpoint:
         return Response(200, pack_frames([result.response, *result.recursor_queries]), "application/octet-stream")
 
 
-@lru_cache(64)
 def _settings(encoded: bytes) -> DnsSettings:
     values = json.loads(encoded)
     return load(Table({"settings": values}, "", "the request").table("settings"))
+
+
+_cached_settings = lru_cache(64)(_settings)

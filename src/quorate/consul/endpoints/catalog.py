@@ -1,22 +1,32 @@
 """``/v1/catalog``: nodes and services without their checks, and registration for hosts that run no agent."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 
 from quorate.consul.acl.resolver import Authorizer, denied
-from quorate.consul.catalog import acl_filter, selectors, topics
+from quorate.consul.catalog import selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
+from quorate.consul.catalog.blocking_queries import Lists
 from quorate.consul.catalog.json import JsonObject, catalog_service_json, node_json, service_json
-from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
+from quorate.consul.catalog.listing import Listing, Row
+from quorate.consul.catalog.near import origin_of
+from quorate.consul.catalog.query_params import filter_of, has_meta, node_meta, require_name
 from quorate.consul.catalog.register_request import RegisterRequest, name_conflict, parse_deregister, parse_register
-from quorate.consul.catalog.response_cache import EntryCache
+from quorate.consul.catalog.response_cache import InstanceList
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import UNKNOWN, Transaction
-from quorate.registry.state.records import Instance, Key, Record, find_check, is_imported, node_key
+from quorate.registry.state.records import Instance, Key, Node, Record, find_check, is_imported, node_key
+
+
+def _tags_by_service(entries: list[tuple[str, Iterable[str]]]) -> bytes:
+    found: dict[str, dict[str, None]] = {}
+    for service, its_tags in entries:
+        found.setdefault(service, {}).update(dict.fromkeys(its_tags))
+    return encode_json({name: list(known) for name, known in sorted(found.items())})
 
 
 class CatalogEndpoints:
@@ -24,9 +34,8 @@ class CatalogEndpoints:
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
-        self._entries = EntryCache(
-            backend.catalog, backend.node_of, partial(catalog_service_json, datacenter=backend.datacenter), encode_json
-        )
+        self._lists = Lists(backend)
+        self._instances = InstanceList(self._lists, catalog_service_json, selectors.CATALOG_SERVICE)
 
     # ---- reads
 
@@ -37,123 +46,91 @@ class CatalogEndpoints:
     def nodes(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/nodes``."""
         backend, meta = self._backend, node_meta(request)
-        predicate = filter_of(request, selectors.NODE)
+        predicate, origin = filter_of(request, selectors.NODE), origin_of(request)
 
-        def body() -> bytes:
-            nodes = backend.nodes()
-            found = [
-                node_json(nodes[name], backend.datacenter) for name in sorted(nodes) if has_meta(nodes[name], meta)
-            ]
-            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
+        def rows() -> Iterable[Row]:
+            return ((name, None, node) for name, node in backend.nodes().items())
 
-        reader = partial(backend.cached_list, request, body, only_nodes=True)
-        return read_list(backend, request, [topics.NODES], reader, acl_filter.nodes)
+        def entries(node: Node) -> list[tuple[object, bytes]]:
+            entry = node_json(node, backend.datacenter)
+            if not has_meta(node, meta) or (predicate is not None and not predicate(entry)):
+                return []
+            is_far = origin is not None and origin.is_far(node.name, node.address)
+            return [((is_far, node.name), encode_json(entry))]
+
+        return self._lists.read(request, Listing([topics.NODES], rows, entries, only_nodes=True), origin)
 
     def services(self, request: Request, rest: str) -> Pending:
-        """Handle ``GET /v1/catalog/services``."""
+        """Handle ``GET /v1/catalog/services``. As in Consul, it needs no access to the nodes."""
         backend, meta = self._backend, node_meta(request)
         predicate = filter_of(request, selectors.CATALOG_SERVICE)
-        plain = not meta and predicate is None
 
-        def is_selected(instance: Instance) -> bool:
-            node = backend.node_of(instance)
-            return has_meta(node, meta) and (
+        def service_rows() -> Iterable[Row]:
+            rows = [(None, name, (name, service.tags)) for name, service in backend.catalog.services().items()]
+            return chain([(None, CONSUL_SERVICE, (CONSUL_SERVICE, ()))], rows)
+
+        def instance_rows() -> Iterable[Row]:
+            others = [one.instances for name, one in backend.catalog.services().items() if name != CONSUL_SERVICE]
+            rows = backend.rows([*chain(backend.instances(CONSUL_SERVICE), *others)])
+            return ((None, service, record) for _, service, record in rows)
+
+        def selected(record: tuple[Instance, Node]) -> list[tuple[str, Iterable[str]]]:
+            instance, node = record
+            is_selected = has_meta(node, meta) and (
                 predicate is None or predicate(catalog_service_json(instance, node, backend.datacenter))
             )
-
-        def entry() -> dict[str, list[str]]:
-            if plain:
-                known_tags = {name: [*service.tags] for name, service in backend.catalog.services().items()}
-                return dict(sorted({CONSUL_SERVICE: [], **known_tags}.items()))
-            found: dict[str, dict[str, None]] = {}
-            for name in {CONSUL_SERVICE, *backend.catalog.services()}:
-                for instance in backend.instances(name):
-                    if is_selected(instance):
-                        found.setdefault(name, {}).update(dict.fromkeys(instance.tags))
-            return {name: list(known) for name, known in sorted(found.items())}
-
-        def reader() -> tuple[int, Callable[[], bytes]]:
-            index = backend.catalog.index
-            if plain:
-                return index, lambda: backend.bodies.get(("services",), index, lambda: encode_json(entry()))
-            return backend.cached_list(request, lambda: encode_json(entry()))
+            return [(instance.service, instance.tags)] if is_selected else []
 
         # As in Consul, any change of an instance wakes this query. Clients use it to notice new instances.
         wake = [topics.SERVICES, *topics.node_meta(meta), *([] if predicate is None else [topics.NODES])]
-        return read_list(backend, request, wake, reader, acl_filter.services)
+        listing = Listing(wake, instance_rows, selected, _tags_by_service, b"{}", "service")
+        if not meta and predicate is None:
+            listing = listing._replace(rows=service_rows, entries=lambda record: [record])
+        return self._lists.read(request, listing)
 
     def service(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/service/<name>``."""
-        backend = self._backend
-        service = backend.service_name(require_name(rest, "service name"))
-        required_tags, meta = tags(request), node_meta(request)
-        predicate = filter_of(request, selectors.CATALOG_SERVICE)
-        plain = not required_tags and not meta and predicate is None and service != CONSUL_SERVICE
-        key = ("catalog", service)
-
-        def filtered() -> bytes:
-            instances = [
-                instance
-                for instance in backend.instances(service)
-                if has_tags(instance, required_tags) and has_meta(backend.node_of(instance), meta)
-            ]
-            if predicate is None and service != CONSUL_SERVICE:
-                return self._entries.body(instances)
-            found = [catalog_service_json(one, backend.node_of(one), backend.datacenter) for one in instances]
-            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
-
-        def reader() -> tuple[int, Callable[[], bytes]]:
-            nonlocal service, key
-            # The service may appear, with another spelling, while the query waits.
-            service = backend.service_name(rest)
-            index, key = backend.index_of(service), ("catalog", service)
-            if plain:
-                instances = backend.catalog.instances(service)
-                return index, lambda: backend.bodies.get(key, index, lambda: self._entries.body(instances))
-            return backend.cached_list(request, filtered, service)
-
-        def parts() -> Iterator[None] | None:
-            ready = not plain or backend.bodies.has(key, backend.index_of(service))
-            return None if ready else self._entries.parts(backend.catalog.instances(service))
-
-        return SharedQuery(backend, topics.of_service(service), reader, parts).read(
-            request, acl_filter.catalog_services
-        )
+        return self._instances.read(request, require_name(rest, "service name"))
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/node/<name>``."""
-        return self._node(request, rest, lambda node, found: {"Node": node, "Services": found}, None)
+        return self._node(request, rest, lambda services: services, b"null")
 
     def node_services(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/node-services/<name>``."""
-        none = {"Node": None, "Services": None}
-        return self._node(request, rest, lambda node, found: {"Node": node, "Services": [*found.values()]}, none)
+        return self._node(request, rest, lambda services: [*services.values()], b'{"Node":null,"Services":null}')
 
     def _node(
-        self,
-        request: Request,
-        rest: str,
-        entry: Callable[[JsonObject, dict[str, JsonObject]], JsonObject],
-        none: JsonObject | None,
+        self, request: Request, rest: str, shape: Callable[[dict[str, JsonObject]], object], missing: bytes
     ) -> Pending:
+        """List a node and its services. A hidden node looks like one that does not exist."""
         backend, name = self._backend, require_name(rest, "node name")
         predicate = filter_of(request, selectors.SERVICE)
 
-        def body() -> bytes:
+        def rows() -> Iterable[Row]:
             node = backend.node(name)
             if node is None:
-                return encode_json(none)
-            found: dict[str, JsonObject] = {}
-            for instance in sorted(backend.on_node(node.name), key=lambda instance: instance.id):
-                service = service_json(instance)
-                if predicate is None or predicate(service):
-                    # The ID of a Eureka instance is unique only within its service.
-                    id_ = service["ID"]
-                    found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
-            return encode_json(entry(node_json(node, backend.datacenter), found))
+                return []
+            instances = sorted(backend.on_node(node.name), key=attrgetter("id"))
+            return chain([(node.name, None, node)], ((node.name, one.service, one) for one in instances))
+
+        def entries(record: Record) -> list[tuple[Key, JsonObject]]:
+            if isinstance(record, Node):
+                return [(record.key, node_json(record, backend.datacenter))]
+            service = service_json(record)
+            return [(record.key, service)] if predicate is None or predicate(service) else []
+
+        def join(found: list[tuple[Key, JsonObject]]) -> bytes:
+            (_, node), *instances = found
+            services: dict[str, JsonObject] = {}
+            for key, service in instances:
+                # The ID of a Eureka instance is unique only within its service.
+                id_ = service["ID"]
+                services[id_ if id_ not in services else f"{key.service}:{key.id}"] = service
+            return encode_json({"Node": node, "Services": shape(services)})
 
         topic = topics.ANY if backend.node(name) is None else topics.node(name)
-        return read_list(backend, request, [topic], lambda: (backend.catalog.index, body), acl_filter.services_of_node)
+        return self._lists.read(request, Listing([topic], rows, entries, join, missing))
 
     # ---- writes
 

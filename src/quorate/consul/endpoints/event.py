@@ -10,7 +10,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.catalog import acl_filter, topics
+from quorate.consul.catalog import topics
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import CatalogQuery
 from quorate.consul.errors import HttpError
@@ -101,7 +101,7 @@ class EventEndpoints:
         def reader() -> QueryResult:
             found = [_shown(one) for one in self._events() if is_recipient(one)]
             named = [one for one in found if not name or one["Name"] == name]
-            found = acl_filter.events(request.authorizer, named)
+            found = [one for one in named if request.authorizer.allows("event", one["Name"])]
             index = _index_of(found[-1]) if found else 1
             return index, lambda: mark_filtered(
                 request, self._backend.response(index, encode_json(found), ()), len(found) < len(named)

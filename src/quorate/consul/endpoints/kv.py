@@ -99,7 +99,9 @@ class KvEndpoint:
         if keys_only and separator and all_seen:
             items = _skipping_folders(store, start, end, separator)
         else:
-            items, _ = store.range(start, end, store.revision, 0)
+            # For a client that may read no key, the first one decides the index and the headers.
+            limit = 0 if authorizer.allows_any("key") else 1
+            items, _ = store.range(start, end, store.revision, limit)
         empty[0] = not items
         found = [item for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
         total = len(items)
@@ -118,7 +120,7 @@ class KvEndpoint:
                 return Response(404, b"", headers=headers(index, leaderless_ms))
             # Only a list from which ACLs have removed nothing is shared.
             cache_key = start.decode(), separator.decode(), str(keys_only)
-            body = self._bodies.get(cache_key, index, make) if len(found) == total else make()
+            body = self._bodies.get(cache_key, index, make) if found and len(found) == total else make()
             return Response(200, body, JSON, headers(index, leaderless_ms))
 
         return index, lambda: mark_filtered(request, respond(), len(found) < total)

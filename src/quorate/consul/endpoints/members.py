@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.common.address import is_address, join_host_port
 from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
+from quorate.consul.acl.rights import OPERATOR, PUBLIC
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -67,8 +68,8 @@ class AgentEndpoints:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints for Consul's router. The entry for ``protocol.PREFIX`` sets the body limit."""
         return {
-            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, barrier=True),
-            protocol.PREFIX: Endpoint("POST", lambda request, rest: self.route(request), _BODY_MAX, public=True),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, OPERATOR, barrier=True),
+            protocol.PREFIX: Endpoint("POST", lambda request, rest: self.route(request), PUBLIC, _BODY_MAX),
         }
 
     def route(self, request: Request) -> Response | Pending:
@@ -135,8 +136,6 @@ class AgentEndpoints:
 
     def _force_leave(self, request: Request, name: str) -> Pending:
         """Handle ``PUT /v1/agent/force-leave/<node>``. A live agent stays, as it would refute this in Consul."""
-        request.authorizer.require("operator", write=True)
-
         if all(member.name != name for member, _ in self._all_members()):
             raise HttpError(500, f"agent: No node found with name '{name}'")
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
+from quorate.consul.acl.rights import PER_RESOURCE, PUBLIC
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.near import with_near
 from quorate.consul.endpoints.catalog import CatalogEndpoints
 from quorate.consul.endpoints.event import EventEndpoints
 from quorate.consul.endpoints.health import HealthEndpoints
@@ -25,25 +25,25 @@ def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpo
     # There are no network coordinates.
     empty, missing = constant(json_response([], 1)), constant(Response(404, headers=headers(1)))
     return {
-        "/v1/catalog/register": Endpoint("PUT", catalog.register, barrier=True),
-        "/v1/catalog/deregister": Endpoint("PUT", catalog.deregister, barrier=True),
-        "/v1/catalog/datacenters": Endpoint("GET", catalog.datacenters, public=True),
-        "/v1/catalog/nodes": Endpoint("GET", with_near(catalog.nodes)),
-        "/v1/catalog/services": Endpoint("GET", catalog.services),
-        "/v1/catalog/service/": Endpoint("GET", with_near(catalog.service)),
-        "/v1/catalog/connect/": Endpoint("GET", health.proxies),
-        "/v1/catalog/node/": Endpoint("GET", catalog.node),
-        "/v1/catalog/node-services/": Endpoint("GET", catalog.node_services),
-        "/v1/health/service/": Endpoint("GET", with_near(health.service)),
-        "/v1/health/connect/": Endpoint("GET", health.proxies),
-        "/v1/health/checks/": Endpoint("GET", with_near(health.checks)),
-        "/v1/health/node/": Endpoint("GET", health.node),
-        "/v1/health/state/": Endpoint("GET", with_near(health.state)),
-        "/v1/event/fire/": Endpoint("PUT", event.fire, barrier=True),
-        "/v1/event/list": Endpoint("GET", event.list),
-        "/v1/coordinate/datacenters": Endpoint("GET", empty, public=True),
-        "/v1/coordinate/nodes": Endpoint("GET", empty),
-        "/v1/coordinate/node/": Endpoint("GET", missing),
-        "/v1/query": Endpoint("GET,POST", query.collection, barrier=True),
-        "/v1/query/": Endpoint("GET,PUT,DELETE", query.by_id, barrier=True),
+        "/v1/catalog/register": Endpoint("PUT", catalog.register, PER_RESOURCE, barrier=True),
+        "/v1/catalog/deregister": Endpoint("PUT", catalog.deregister, PER_RESOURCE, barrier=True),
+        "/v1/catalog/datacenters": Endpoint("GET", catalog.datacenters, PUBLIC),
+        "/v1/catalog/nodes": Endpoint("GET", catalog.nodes, PER_RESOURCE),
+        "/v1/catalog/services": Endpoint("GET", catalog.services, PER_RESOURCE),
+        "/v1/catalog/service/": Endpoint("GET", catalog.service, PER_RESOURCE),
+        "/v1/catalog/connect/": Endpoint("GET", health.proxies, PER_RESOURCE),
+        "/v1/catalog/node/": Endpoint("GET", catalog.node, PER_RESOURCE),
+        "/v1/catalog/node-services/": Endpoint("GET", catalog.node_services, PER_RESOURCE),
+        "/v1/health/service/": Endpoint("GET", health.service, PER_RESOURCE),
+        "/v1/health/connect/": Endpoint("GET", health.proxies, PER_RESOURCE),
+        "/v1/health/checks/": Endpoint("GET", health.checks, PER_RESOURCE),
+        "/v1/health/node/": Endpoint("GET", health.node, PER_RESOURCE),
+        "/v1/health/state/": Endpoint("GET", health.state, PER_RESOURCE),
+        "/v1/event/fire/": Endpoint("PUT", event.fire, PER_RESOURCE, barrier=True),
+        "/v1/event/list": Endpoint("GET", event.list, PER_RESOURCE),
+        "/v1/coordinate/datacenters": Endpoint("GET", empty, PUBLIC),
+        "/v1/coordinate/nodes": Endpoint("GET", empty, PER_RESOURCE),
+        "/v1/coordinate/node/": Endpoint("GET", missing, PER_RESOURCE),
+        "/v1/query": Endpoint("GET,POST", query.collection, PER_RESOURCE, barrier=True),
+        "/v1/query/": Endpoint("GET,PUT,DELETE", query.by_id, PER_RESOURCE, barrier=True),
     }

@@ -11,11 +11,12 @@ import json
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple
 
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.common.time_units import MINUTE, SECOND
-from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.acl.resolver import Authorizer, denied, token_of
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
@@ -211,7 +212,11 @@ class SessionEndpoints:
 
         def reader() -> QueryResult:
             machine = service.machine
-            matching = self._cache.sessions(select(machine.leases), machine.leases)
+            leases = select(machine.leases)
+            if not authorizer.allows_any("session"):
+                # The first session decides the header, which only a client with a token gets.
+                leases = islice(filter(session_meta, leases), 1) if token_of(request) else ()
+            matching = self._cache.sessions(leases, machine.leases)
             all_seen = not authorizer.restricted
             found = [one.text for one in matching if all_seen or authorizer.allows("session", one.node)]
             index = max(machine.lease_revision, 1)

@@ -1,5 +1,6 @@
 """The routes of Consul's API that the key-value store serves."""
 
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.kv import KvEndpoint
 from quorate.consul.endpoints.session import SessionEndpoints
@@ -15,12 +16,16 @@ def endpoints(backend: KvBackend, settings: ConsulSettings, catalog: CatalogBack
     session = SessionEndpoints(backend, settings, catalog)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
-        "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
-        "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, catalog, value_max), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
-        "/v1/session/create": Endpoint("PUT", session.create, barrier=True),
-        "/v1/session/destroy/": Endpoint("PUT", session.destroy, barrier=True),
-        "/v1/session/renew/": Endpoint("PUT", session.renew, barrier=True),
-        "/v1/session/info/": Endpoint("GET", session.info),
-        "/v1/session/node/": Endpoint("GET", session.node),
-        "/v1/session/list": Endpoint("GET", session.list),
+        "/v1/kv/": Endpoint(
+            "GET,PUT,DELETE", KvEndpoint(backend), PER_RESOURCE, value_max, f"{OPTIONS_URL}#kv_max_value_size"
+        ),
+        "/v1/txn": Endpoint(
+            "PUT", TxnEndpoint(backend, catalog, value_max), PER_RESOURCE, txn_max, f"{OPTIONS_URL}#txn_max_req_len"
+        ),
+        "/v1/session/create": Endpoint("PUT", session.create, PER_RESOURCE, barrier=True),
+        "/v1/session/destroy/": Endpoint("PUT", session.destroy, PER_RESOURCE, barrier=True),
+        "/v1/session/renew/": Endpoint("PUT", session.renew, PER_RESOURCE, barrier=True),
+        "/v1/session/info/": Endpoint("GET", session.info, PER_RESOURCE),
+        "/v1/session/node/": Endpoint("GET", session.node, PER_RESOURCE),
+        "/v1/session/list": Endpoint("GET", session.list, PER_RESOURCE),
     }

@@ -120,7 +120,7 @@ class BlockingQuery:
         if not fresh and not (self._staleness == STALE and self.has_data()):
             self._fail()
         elif self._backlog is None:
-            self._guarded(self.read)
+            self.guarded(self.read)
         else:
             self._soon(self.read)
 
@@ -131,9 +131,9 @@ class BlockingQuery:
     def _soon(self, work: Callable[[], None]) -> None:
         """Schedule ``work``. Large responses take turns with those for other clients."""
         run = self._env.call_soon if self._backlog is None else self._backlog.run
-        run(lambda: self._guarded(work))
+        run(lambda: self.guarded(work))
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def guarded(self, work: Callable[[], None]) -> None:
         """Run ``work`` unless the request has finished. A bug fails only this request."""
         try:
             if not self.finished:

@@ -14,33 +14,38 @@ CacheKey = tuple[str, ...]
 class BodyCache:
     """The most recently used bodies, each with the version of the data from which it was built.
 
-    A key must hold all that selects the body. A body that ACLs have filtered must not be cached here.
+    A key must hold all that selects the body. That includes the rules, if ACLs have filtered it.
     """
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[CacheKey, tuple[int, bytes]] = OrderedDict()
         self._bytes = 0
 
-    def has(self, key: CacheKey, version: int) -> bool:
-        """Return whether the cache has a body for ``key`` at ``version``."""
+    def find(self, key: CacheKey, version: int) -> bytes | None:
+        """Return the body for ``key`` at ``version``, or None."""
         found = self._bodies.get(key)
-        return found is not None and found[0] == version
+        if found is None or found[0] != version:
+            return None
+        self._bodies.move_to_end(key)
+        return found[1]
 
     def get(self, key: CacheKey, version: int, make: Callable[[], bytes]) -> bytes:
         """Return the body for ``key`` at ``version``, or build it with ``make`` and cache it."""
-        found = self._bodies.get(key)
-        if found is not None:
-            if found[0] == version:
-                self._bodies.move_to_end(key)
-                return found[1]
+        body = self.find(key, version)
+        if body is None:
+            body = make()
+            self.put(key, version, body)
+        return body
+
+    def put(self, key: CacheKey, version: int, body: bytes) -> None:
+        """Cache a body in place of any other version."""
+        if key in self._bodies:
             self._remove(key)
-        body = make()
         if (size := _size(key, body)) <= BYTES_MAX:
             self._bodies[key] = version, body
             self._bytes += size
             while self._bytes > BYTES_MAX:
                 self._remove(next(iter(self._bodies)))
-        return body
 
     def _remove(self, key: CacheKey) -> None:
         self._bytes -= _size(key, self._bodies.pop(key)[1])

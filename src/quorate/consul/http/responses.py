@@ -40,12 +40,17 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
     )
 
 
-def mark_filtered(request: Request, response: Response, hidden: bool) -> Response:
-    """Return the response, with Consul's header if ACLs have ``hidden`` some of its entries.
+def learns_of_hidden(request: Request) -> bool:
+    """Return whether a header tells this client that ACLs have hidden entries.
 
     As in Consul, a client without a token does not learn that. With ``?filter=``, the header would reveal their fields.
     """
-    if not hidden or not token_of(request) or request.argument("filter"):
+    return bool(token_of(request)) and not request.argument("filter")
+
+
+def mark_filtered(request: Request, response: Response, hidden: bool) -> Response:
+    """Return the response, with Consul's header if ACLs have ``hidden`` some of its entries."""
+    if not hidden or not learns_of_hidden(request):
         return response
     marked = (*response.headers, ("X-Consul-Results-Filtered-By-ACLs", "true"))
     return Response(response.status, response.body, response.content_type, marked)

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from html import escape
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, urlencode
 
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.acl.rights import PUBLIC, NoFixedRight, Right
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import STALE, check_scope, has, staleness
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
@@ -21,7 +23,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _BODY_MAX = 512 << 10
-_ROUTE_CACHE_MAX = 4096
 
 
 class Endpoint(NamedTuple):
@@ -30,13 +31,10 @@ class Endpoint(NamedTuple):
     methods: str
     """The allowed methods, separated by commas as in the Allow header."""
     handler: Callable[[Request, str], Response | Pending]
+    right: Right | NoFixedRight
     body_max: int = _BODY_MAX
     setting: str = ""
     """The URL at which Consul's documentation explains ``body_max``."""
-    public: bool = False
-    """True if the token is ignored. Other handlers must check ``request.authorizer``."""
-    management: bool = False
-    """True if it needs ``acl = "write"``. Other clients are refused before they send a large body."""
     barrier: bool | None = None
     """Whether the handler looks at a server's copy, which must then be current. None: only the token is looked up."""
 
@@ -72,6 +70,8 @@ def _passed(
 
 def _cleaned(path: str) -> str:
     """Return the path without empty, "." and ".." segments, like Go's ``ServeMux``."""
+    if path.startswith("/") and "//" not in path and "/." not in path:
+        return path
     parts: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -113,31 +113,33 @@ class Router:
         self._barrier = barrier
         self.datacenter = datacenter
         self._access = access
-        self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
-        self._route_cache: dict[str, tuple[Endpoint, str]] = {}
-        """A cache of matches by request path, because clients repeat their requests."""
+        self.endpoints = dict(endpoints)
+        prefixes = sorted((path for path in endpoints if path.endswith("/")), key=len, reverse=True)
+        self._prefix = re.compile("|".join(map(re.escape, prefixes)))
         self.max_body = min(endpoint.body_max for endpoint in endpoints.values())
         """The body size that every endpoint accepts. ``larger`` decides about longer bodies."""
 
     def _find(self, path: str) -> str:
         """Return the path of the matching endpoint, or an empty string."""
-        return next(
-            (name for name in self._endpoints if name == path or (name[-1] == "/" and path.startswith(name))), ""
-        )
+        if path in self.endpoints:
+            return path
+        found = self._prefix.match(path)
+        return "" if found is None else found[0]
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the error for a body that is not accepted, or None. Consul's clients check for "too large"."""
-        endpoint = self._endpoints.get(self._find(request.path))
+        endpoint = self.endpoints.get(self._find(request.path))
         limit, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
-        if endpoint is not None and endpoint.management:
+        if endpoint is not None and isinstance(endpoint.right, Right) and limit > _BODY_MAX:
+            # A client without the right is refused before it sends a large body.
             try:
                 self._authorize(request, endpoint)
             except HttpError as error:
                 return error.response()
         if size <= limit:
             return None
-        acl_filter = f" See {setting}." if setting else ""
-        return HttpError(413, f"Request body({size} bytes) too large, max size: {limit} bytes.{acl_filter}").response()
+        hint = f" See {setting}." if setting else ""
+        return HttpError(413, f"Request body({size} bytes) too large, max size: {limit} bytes.{hint}").response()
 
     def __call__(self, request: Request) -> Response | Pending:
         try:
@@ -150,9 +152,6 @@ class Router:
 
     def _route(self, request: Request) -> Response | Pending:
         path = request.path
-        known = self._route_cache.get(path)
-        if known is not None and request.method == known[0].methods:
-            return self._respond(request, *known)
         if not path.isprintable():
             return Response(400)
         cleaned = _cleaned(path)
@@ -160,25 +159,25 @@ class Router:
             return _redirect(request, cleaned)
         name = self._find(path)
         if not name:
-            if f"{path}/" in self._endpoints:
+            if f"{path}/" in self.endpoints:
                 return _redirect(request, f"{path}/")
             raise no_endpoint(path)
-        endpoint = self._endpoints[name]
+        endpoint = self.endpoints[name]
         allowed = (("Allow", f"OPTIONS,{endpoint.methods}"),)
         if request.method == "OPTIONS":
             return Response(200, headers=allowed)
         if request.method not in endpoint.methods.split(","):
             return Response(405, f"method {request.method} not allowed".encode(), headers=allowed)
-        if len(self._route_cache) >= _ROUTE_CACHE_MAX:
-            self._route_cache.clear()
-        rest = path[len(name) :]
-        self._route_cache[path] = endpoint, rest
-        return self._respond(request, endpoint, rest)
+        return self._respond(request, endpoint, path[len(name) :])
 
     def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
         check_scope(request, self.datacenter)
         barrier, needed = self._barrier, endpoint.barrier
-        if barrier is None or endpoint.public or not (self._access.may_change(request) if needed is None else needed):
+        if (
+            barrier is None
+            or endpoint.right is PUBLIC
+            or not (self._access.may_change(request) if needed is None else needed)
+        ):
             return self._handle(request, endpoint, rest)
         handle, age = partial(self._handle, request, endpoint, rest), 0
         if request.method == "GET":
@@ -194,7 +193,9 @@ class Router:
         return endpoint.handler(request, rest)
 
     def _authorize(self, request: Request, endpoint: Endpoint) -> None:
-        if not endpoint.public:
+        right = endpoint.right
+        if right is not PUBLIC:
             request.authorizer = self._access.resolve_request(request)
-        if endpoint.management:
-            request.authorizer.require("acl", write=True)
+        if isinstance(right, Right):
+            write = request.method != "GET" if right.write is None else right.write
+            request.authorizer.require(right.kind, right.name, write=write)

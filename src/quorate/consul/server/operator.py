@@ -12,6 +12,7 @@ from typing import Any, Final
 from quorate.common.environment import Environment
 from quorate.common.go_duration import format_duration
 from quorate.common.time_units import MILLISECOND
+from quorate.consul.acl.rights import OPERATOR, PER_RESOURCE, PUBLIC
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.json import service_json
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -59,28 +60,29 @@ class OperatorEndpoints:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path. None may change anything: they are also served while tokens are outdated."""
         return {
-            STATUS_LEADER: Endpoint("GET", self._status_leader, public=True),
-            "/v1/status/peers": Endpoint("GET", self._status_peers, public=True),
-            "/v1/operator/raft/configuration": Endpoint("GET", self._configuration),
-            "/v1/operator/autopilot/health": Endpoint("GET", self._health),
-            "/v1/operator/autopilot/state": Endpoint("GET", self._state),
+            STATUS_LEADER: Endpoint("GET", self._status_leader, PUBLIC),
+            "/v1/status/peers": Endpoint("GET", self._status_peers, PUBLIC),
+            "/v1/operator/raft/configuration": Endpoint("GET", self._configuration, OPERATOR),
+            "/v1/operator/autopilot/health": Endpoint("GET", self._health, OPERATOR),
+            "/v1/operator/autopilot/state": Endpoint("GET", self._state, OPERATOR),
         }
 
     def store_endpoints(self, autopilot: Autopilot, backend: CatalogBackend) -> dict[str, Endpoint]:
         """Return the further endpoints of a server that has a store."""
         settings = partial(_settings, autopilot, backend)
         return {
-            "/v1/operator/autopilot/configuration": Endpoint("GET,PUT", settings, barrier=True),
-            "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer),
-            "/v1/operator/raft/transfer-leader": Endpoint("POST", partial(self._transfer, autopilot), barrier=True),
-            "/v1/operator/usage": Endpoint("GET", partial(_usage, backend), barrier=True),
+            "/v1/operator/autopilot/configuration": Endpoint("GET,PUT", settings, OPERATOR, barrier=True),
+            "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer, PER_RESOURCE),
+            "/v1/operator/raft/transfer-leader": Endpoint(
+                "POST", partial(self._transfer, autopilot), OPERATOR, barrier=True
+            ),
+            "/v1/operator/usage": Endpoint("GET", partial(_usage, backend), OPERATOR, barrier=True),
         }
 
     def also_removing(self, force_leave: Endpoint) -> Endpoint:
         """Return the endpoint for ``FORCE_LEAVE``, which also removes the node's server unless that responds."""
 
         def handle(request: Request, name: str) -> Response | Pending:
-            request.authorizer.require("operator", write=True)
             running = self._membership.statuses()
             dead = next((one for one in self._voters() if one.name == name and one.id not in running), None)
             result = force_leave.handler(request, name)
@@ -122,7 +124,6 @@ class OperatorEndpoints:
         return [(one, id_ == leader_id, state.voter(id_) is not None) for id_, one in servers.items() if state.cluster]
 
     def _check_read(self, request: Request) -> None:
-        request.authorizer.require("operator")
         if self._leader() is None and not has(request, "stale"):
             raise HttpError(500, NO_LEADER)
 
@@ -158,7 +159,6 @@ class OperatorEndpoints:
         return json_response(report)
 
     def _transfer(self, autopilot: Autopilot, request: Request, rest: str) -> Pending:
-        request.authorizer.require("operator", write=True)
         id_, leader, state = request.argument("id"), autopilot.leader(), self._membership.state
         for status in sorted(self._membership.statuses().values(), key=lambda one: -one.applied):
             voter = state.voter(status.contact.id)
@@ -194,6 +194,7 @@ class OperatorEndpoints:
             )
         if id_ is not None and address is not None:
             raise HttpError(400, "Must specify only one of ?id or ?address")
+        # As in Consul, invalid parameters are reported first.
         request.authorizer.require("operator", write=True)
         found = next((one for one in self._voters() if one.node_id == id_ or one.address == address), None)
         if found is None:
@@ -209,7 +210,6 @@ def _respond_when_done(start: Callable[[Done], None], response: Response) -> Pen
 
 
 def _settings(autopilot: Autopilot, backend: CatalogBackend, request: Request, rest: str) -> Response | Pending:
-    request.authorizer.require("operator", write=request.method == "PUT")
     if request.method == "GET":
         return json_response(autopilot.settings())
     fields, cas = Fields(decode(request.body, _BAD_SETTINGS, dict), _BAD_SETTINGS), number(request, "cas")
@@ -234,7 +234,6 @@ def _settings(autopilot: Autopilot, backend: CatalogBackend, request: Request, r
 
 
 def _usage(backend: CatalogBackend, request: Request, rest: str) -> Response:
-    request.authorizer.require("operator")
     counts = {name: len(backend.instances(name)) for name in (*backend.catalog.services(), CONSUL_SERVICE)}
     kinds, billable = dict.fromkeys(("connect-native", "connect-proxy", *_GATEWAYS), 0), 0
     for entry in map(service_json, backend.catalog.all().values()):

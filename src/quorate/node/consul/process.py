@@ -14,6 +14,7 @@ from quorate.common.environment import Handler
 from quorate.common.health import Health
 from quorate.common.time_units import SECOND
 from quorate.consul import config as configuration
+from quorate.consul.acl.rights import Right
 from quorate.consul.agent.agent import LocalAgent
 from quorate.consul.agent.definitions import parse_definitions
 from quorate.consul.agent.http_filter import apply_http_config
@@ -108,7 +109,7 @@ class AgentProcess:
             resources.callback(self._data.close)
             config = config._replace(node_id=self._data.node_id)
             endpoints = Telemetry(env, config.node_name, config.data_dir, self._monitor, self._gauges).endpoints()
-            endpoints["/v1/agent/reload"] = Endpoint("PUT", self._handle_reload)
+            endpoints["/v1/agent/reload"] = Endpoint("PUT", self._handle_reload, Right("agent", self._loaded.node_name))
             script = partial(Script, env.loop) if config.enable_local_script_checks else None
             self.agent = LocalAgent(
                 env.with_ordered_addresses(),
@@ -233,7 +234,6 @@ class AgentProcess:
             log.error("the configuration was not reloaded: %s", error)
 
     def _handle_reload(self, request: Request, rest: str) -> Response:
-        request.authorizer.require("agent", self._loaded.node_name, write=True)
         try:
             self.reload()
         except UsageError as error:

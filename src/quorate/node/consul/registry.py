@@ -11,6 +11,7 @@ from quorate.console.query import ROOT
 from quorate.console.router import Console
 from quorate.console.sources import Sources
 from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.acl.rights import PER_RESOURCE
 from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
@@ -79,7 +80,7 @@ class RegistryPart:
         api = self.api = ConsulApi(keys, settings, self.catalog, access)
         # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
         api.endpoints[EUREKA] = Endpoint(
-            "GET,POST,PUT,DELETE", lambda request, _: self._eureka(request), EUREKA_BODY_MAX
+            "GET,POST,PUT,DELETE", lambda request, _: self._eureka(request), PER_RESOURCE, EUREKA_BODY_MAX
         )
         self._console = access.protect(Console(Sources(env, {}, LocalCatalog(registry), on_node=True)).route, _sees_all)
         self._bridge: CuratorBridge | None = None

@@ -19,6 +19,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.consensus.paxos.health import health_of
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import AclResolver
+from quorate.consul.acl.rights import PUBLIC
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.router import Endpoint, Router, after_barrier
@@ -168,7 +169,7 @@ class ServerPart:
             env.resolve,
         )
         self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
-        others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
+        others = Endpoint("GET,PUT,POST,DELETE", _no_leader, PUBLIC)
         self._leaderless = Router({**self._operator.endpoints(), "/": others}, self.access, config.datacenter)
         self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
         http = create_http_server(env, self.route, self, [config.node_name], self._backlog)

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from quorate.common import metrics
+from quorate.consul.acl.rights import OPERATOR, Right
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
@@ -95,20 +96,18 @@ class Telemetry:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path."""
         return {
-            "/v1/agent/metrics": Endpoint("GET", self._metrics),
-            "/v1/agent/host": Endpoint("GET", self._host),
-            "/v1/agent/monitor": Endpoint("GET", self._stream_log),
+            "/v1/agent/metrics": Endpoint("GET", self._metrics, Right("agent", self._node)),
+            "/v1/agent/host": Endpoint("GET", self._host, OPERATOR),
+            "/v1/agent/monitor": Endpoint("GET", self._stream_log, Right("agent", self._node)),
         }
 
     def _stream_log(self, request: Request, rest: str) -> Response:
-        request.authorizer.require("agent", self._node)
         level = request.argument("loglevel") or "INFO"
         if level.upper() not in _LEVELS:
             raise HttpError(400, f"Bad request: Unknown log level: {level}")
         return self._monitor.stream(_LEVELS[level.upper()], has(request, "logjson"))
 
     def _metrics(self, request: Request, rest: str) -> Response:
-        request.authorizer.require("agent", self._node)
         used = usage()
         gauges = [
             *self._gauges(),
@@ -135,7 +134,6 @@ class Telemetry:
         )
 
     def _host(self, request: Request, rest: str) -> Response:
-        request.authorizer.require("operator")
         system, path = os.uname(), self._data_dir or "/"
         disk = os.statvfs(path)
         total, available = host_memory()

@@ -2,6 +2,7 @@
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import ZERO_TIME
+from quorate.consul.acl.rights import PER_RESOURCE, PUBLIC
 from quorate.consul.agent.endpoints.checks import CheckEndpoints
 from quorate.consul.agent.endpoints.services import ServiceEndpoints
 from quorate.consul.agent.state import LocalState
@@ -14,20 +15,20 @@ def agent_endpoints(env: Environment, state: LocalState, output_max: int) -> dic
     service, check = ServiceEndpoints(env, state), CheckEndpoints(state, output_max)
     version = json_response({"SHA": "", "BuildDate": ZERO_TIME, "HumanVersion": VERSION, "FIPS": ""})
     return {
-        "/v1/agent/version": Endpoint("GET", lambda request, rest: version, public=True),
-        "/v1/agent/service/register": Endpoint("PUT", service.register),
-        "/v1/agent/service/deregister/": Endpoint("PUT", service.deregister),
-        "/v1/agent/service/maintenance/": Endpoint("PUT", service.maintenance),
-        "/v1/agent/maintenance": Endpoint("PUT", service.node_maintenance),
-        "/v1/agent/services": Endpoint("GET", service.services),
-        "/v1/agent/service/": Endpoint("GET", service.service),
-        "/v1/agent/health/service/id/": Endpoint("GET", service.health_by_id),
-        "/v1/agent/health/service/name/": Endpoint("GET", service.health_by_name),
-        "/v1/agent/checks": Endpoint("GET", check.list),
-        "/v1/agent/check/register": Endpoint("PUT", check.register),
-        "/v1/agent/check/deregister/": Endpoint("PUT", check.deregister),
-        "/v1/agent/check/pass/": Endpoint("PUT", check.passing),
-        "/v1/agent/check/warn/": Endpoint("PUT", check.warning),
-        "/v1/agent/check/fail/": Endpoint("PUT", check.failing),
-        "/v1/agent/check/update/": Endpoint("PUT", check.update),
+        "/v1/agent/version": Endpoint("GET", lambda request, rest: version, PUBLIC),
+        "/v1/agent/service/register": Endpoint("PUT", service.register, PER_RESOURCE),
+        "/v1/agent/service/deregister/": Endpoint("PUT", service.deregister, PER_RESOURCE),
+        "/v1/agent/service/maintenance/": Endpoint("PUT", service.maintenance, PER_RESOURCE),
+        "/v1/agent/maintenance": Endpoint("PUT", service.node_maintenance, PER_RESOURCE),
+        "/v1/agent/services": Endpoint("GET", service.services, PER_RESOURCE),
+        "/v1/agent/service/": Endpoint("GET", service.service, PER_RESOURCE),
+        "/v1/agent/health/service/id/": Endpoint("GET", service.health_by_id, PER_RESOURCE),
+        "/v1/agent/health/service/name/": Endpoint("GET", service.health_by_name, PER_RESOURCE),
+        "/v1/agent/checks": Endpoint("GET", check.list, PER_RESOURCE),
+        "/v1/agent/check/register": Endpoint("PUT", check.register, PER_RESOURCE),
+        "/v1/agent/check/deregister/": Endpoint("PUT", check.deregister, PER_RESOURCE),
+        "/v1/agent/check/pass/": Endpoint("PUT", check.passing, PER_RESOURCE),
+        "/v1/agent/check/warn/": Endpoint("PUT", check.warning, PER_RESOURCE),
+        "/v1/agent/check/fail/": Endpoint("PUT", check.failing, PER_RESOURCE),
+        "/v1/agent/check/update/": Endpoint("PUT", check.update, PER_RESOURCE),
     }

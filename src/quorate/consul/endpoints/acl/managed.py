@@ -15,6 +15,7 @@ from typing import Final
 from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, acl_not_found, denied, token_of
+from quorate.consul.acl.rights import ACL, ACL_READ, ACL_WRITE, PER_RESOURCE, PUBLIC
 from quorate.consul.acl.rules import parse
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_tables
@@ -68,27 +69,27 @@ def endpoints(backend: CatalogBackend, tokens: TokenStore) -> dict[str, Endpoint
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
     role, legacy = _RoleEndpoints(backend, tokens), _LegacyEndpoints(backend, tokens)
     found = {
-        "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
-        "/v1/acl/policies": Endpoint("GET", policy.list_all),
-        "/v1/acl/policy": Endpoint("PUT", policy.create),
-        "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id),
-        "/v1/acl/policy/name/": Endpoint("GET", policy.by_name),
-        "/v1/acl/create": Endpoint("PUT", legacy.set),
-        "/v1/acl/update": Endpoint("PUT", legacy.set),
-        "/v1/acl/clone/": Endpoint("PUT", legacy.clone),
-        "/v1/acl/destroy/": Endpoint("PUT", legacy.destroy),
-        "/v1/acl/info/": Endpoint("GET", legacy.info),
-        "/v1/acl/list": Endpoint("GET", legacy.list_all),
-        "/v1/acl/rules/translate": Endpoint("POST", legacy.translate_body),
-        "/v1/acl/rules/translate/": Endpoint("GET", legacy.translate_token),
-        "/v1/acl/roles": Endpoint("GET", role.list_all),
-        "/v1/acl/role": Endpoint("PUT", role.create),
-        "/v1/acl/role/": Endpoint("GET,PUT,DELETE", role.by_id),
-        "/v1/acl/role/name/": Endpoint("GET", role.by_name),
-        "/v1/acl/tokens": Endpoint("GET", token.list_all),
-        "/v1/acl/token": Endpoint("PUT", token.create),
-        "/v1/acl/token/": Endpoint("GET,PUT,DELETE", token.by_id),
-        "/v1/acl/token/self": Endpoint("GET", token.read_self),
+        "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, PUBLIC),
+        "/v1/acl/policies": Endpoint("GET", policy.list_all, ACL),
+        "/v1/acl/policy": Endpoint("PUT", policy.create, ACL),
+        "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id, ACL),
+        "/v1/acl/policy/name/": Endpoint("GET", policy.by_name, ACL),
+        "/v1/acl/create": Endpoint("PUT", legacy.set, ACL),
+        "/v1/acl/update": Endpoint("PUT", legacy.set, ACL),
+        "/v1/acl/clone/": Endpoint("PUT", legacy.clone, ACL),
+        "/v1/acl/destroy/": Endpoint("PUT", legacy.destroy, ACL),
+        "/v1/acl/info/": Endpoint("GET", legacy.info, PER_RESOURCE),
+        "/v1/acl/list": Endpoint("GET", legacy.list_all, ACL_WRITE),
+        "/v1/acl/rules/translate": Endpoint("POST", legacy.translate_body, ACL_READ),
+        "/v1/acl/rules/translate/": Endpoint("GET", legacy.translate_token, ACL),
+        "/v1/acl/roles": Endpoint("GET", role.list_all, ACL),
+        "/v1/acl/role": Endpoint("PUT", role.create, ACL),
+        "/v1/acl/role/": Endpoint("GET,PUT,DELETE", role.by_id, ACL),
+        "/v1/acl/role/name/": Endpoint("GET", role.by_name, ACL),
+        "/v1/acl/tokens": Endpoint("GET", token.list_all, ACL),
+        "/v1/acl/token": Endpoint("PUT", token.create, ACL),
+        "/v1/acl/token/": Endpoint("GET,PUT,DELETE", token.by_id, ACL),
+        "/v1/acl/token/self": Endpoint("GET", token.read_self, PER_RESOURCE),
     }
     return {path: endpoint._replace(barrier=True) for path, endpoint in found.items()}
 
@@ -139,7 +140,6 @@ class _PolicyEndpoints(_Endpoints):
 
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policies``. Clients of Consul 1.8.7 expect only one built-in policy in the list."""
-        request.authorizer.require("acl")
         known = self._tokens.policies
         return self._read(
             request, lambda: [_policy_summary(known[id_]) for id_ in sorted(known) if id_ != READ_ONLY_ID]
@@ -147,12 +147,10 @@ class _PolicyEndpoints(_Endpoints):
 
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policy/name/<name>``."""
-        request.authorizer.require("acl")
         return self._read(request, lambda: _policy_json(self._tokens.with_name(POLICIES, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/policy``."""
-        request.authorizer.require("acl", write=True)
         id_, policy = _parse_policy(request.body)
         if id_:
             raise HttpError(400, "Bad request: Cannot specify the ID when creating a new policy")
@@ -167,7 +165,6 @@ class _PolicyEndpoints(_Endpoints):
 
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/policy/<id>``."""
-        request.authorizer.require("acl", write=request.method != "GET")
         if not rest:
             raise HttpError(400, "Bad request: Missing policy ID")
         if not _is_id(rest):
@@ -206,7 +203,6 @@ class _RoleEndpoints(_Endpoints):
 
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/roles``."""
-        request.authorizer.require("acl")
         policy = request.argument("policy")
 
         def find() -> list[JsonObject | None]:
@@ -217,19 +213,16 @@ class _RoleEndpoints(_Endpoints):
 
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/role/name/<name>``."""
-        request.authorizer.require("acl")
         if not rest:
             raise HttpError(400, "Bad request: Missing role Name")
         return self._read(request, lambda: self._role_json(self._tokens.with_name(ROLES, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/role``."""
-        request.authorizer.require("acl", write=True)
         return self._set("", request.body)
 
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/role/<id>``."""
-        request.authorizer.require("acl", write=request.method != "GET")
         if not rest:
             raise HttpError(400, "Bad request: Missing role ID")
         if not _is_id(rest):
@@ -273,7 +266,6 @@ class _TokenEndpoints(_Endpoints):
 
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/tokens``."""
-        request.authorizer.require("acl")
         policy, role, method, service = filters = [
             request.argument(name) for name in ("policy", "role", "authmethod", "servicename")
         ]
@@ -302,7 +294,6 @@ class _TokenEndpoints(_Endpoints):
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/token``."""
-        request.authorizer.require("acl", write=True)
         fields = _parse_token(request.body)
         return self._create(fields, parse_grants(fields, "token"), fields.flag("Local"), fields.text("Description"))
 
@@ -353,7 +344,6 @@ class _TokenEndpoints(_Endpoints):
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/token/<id>``, and ``PUT /v1/acl/token/<id>/clone``."""
         id_, _, clone = rest.partition("/")
-        request.authorizer.require("acl", write=request.method != "GET")
         if not id_:
             raise HttpError(400, "Bad request: Missing token ID")
         if request.method == "DELETE":
@@ -476,7 +466,6 @@ class _LegacyEndpoints(_Endpoints):
 
     def set(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create a token that does not exist."""
-        request.authorizer.require("acl", write=True)
         fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         fields.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
         if not fields.text("ID") and request.path.endswith("/update"):
@@ -510,7 +499,6 @@ class _LegacyEndpoints(_Endpoints):
 
     def clone(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/clone/<secret>``."""
-        request.authorizer.require("acl", write=True)
         found = self._entries(rest)
         if not found:
             raise acl_not_found()
@@ -518,7 +506,6 @@ class _LegacyEndpoints(_Endpoints):
 
     def destroy(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/destroy/<secret>``."""
-        request.authorizer.require("acl", write=True)
         if not rest:
             raise HttpError(400, "Missing ACL")
         if self._tokens.is_static(rest):
@@ -546,12 +533,10 @@ class _LegacyEndpoints(_Endpoints):
             tokens = [one for _, one in sorted(self._tokens.tokens.items()) if _legacy_type(one)]
             return [_legacy_json(one, secret_of(one)) for one in tokens]
 
-        request.authorizer.require("acl", write=True)
         return self._read(request, find)
 
     def translate_body(self, request: Request, rest: str) -> Response:
         """Handle ``POST /v1/acl/rules/translate``."""
-        request.authorizer.require("acl")
         try:
             return Response(200, translate(request.body.decode()).encode())
         except ValueError as error:
@@ -559,7 +544,6 @@ class _LegacyEndpoints(_Endpoints):
 
     def translate_token(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/acl/rules/translate/<accessor ID>``."""
-        request.authorizer.require("acl")
         token = self._tokens.tokens.get(rest)
         if token is None:
             raise acl_not_found()

@@ -10,6 +10,7 @@ from quorate.consul.acl.resolver import (
     ZERO_TIME,
     AclResolver,
 )
+from quorate.consul.acl.rights import ACL, PER_RESOURCE, PUBLIC
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import json_response
@@ -34,17 +35,18 @@ _AUTH_METHODS: Final = ("login", "logout", "auth-method", "auth-method/", "bindi
 def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
     """Return the endpoints by path. If ACLs are disabled, they all respond with 401."""
     if not access.enabled:
-        return {"/v1/acl/": Endpoint("GET,PUT,POST,DELETE", _disabled, public=True)}
+        return {"/v1/acl/": Endpoint("GET,PUT,POST,DELETE", _disabled, PUBLIC)}
 
     def empty_list(request: Request, rest: str) -> Pending:
-        request.authorizer.require("acl")
         return ConstantQuery(env, request, json_response([], 1)).start()
 
     return {
-        **dict.fromkeys(("/v1/acl/templated-policies", "/v1/acl/templated-policy/"), Endpoint("GET,POST", _missing)),
-        **{f"/v1/acl/{path}": Endpoint("GET,PUT,POST,DELETE", _no_auth_methods, public=True) for path in _AUTH_METHODS},
-        "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), public=True),
-        **dict.fromkeys(("/v1/acl/auth-methods", "/v1/acl/binding-rules"), Endpoint("GET", empty_list)),
+        **dict.fromkeys(
+            ("/v1/acl/templated-policies", "/v1/acl/templated-policy/"), Endpoint("GET,POST", _missing, PER_RESOURCE)
+        ),
+        **{f"/v1/acl/{path}": Endpoint("GET,PUT,POST,DELETE", _no_auth_methods, PUBLIC) for path in _AUTH_METHODS},
+        "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), PUBLIC),
+        **dict.fromkeys(("/v1/acl/auth-methods", "/v1/acl/binding-rules"), Endpoint("GET", empty_list, ACL)),
     }
 
 

@@ -1,7 +1,7 @@
 """``/v1/query``: prepared queries. One that is bound to a session ends with it."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
@@ -9,12 +9,11 @@ from uuid import UUID
 from quorate.common.go_duration import parse_duration
 from quorate.common.time_units import MILLISECOND
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, Authorizer, denied
-from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import read_list, read_tables
+from quorate.consul.catalog.blocking_queries import consistency_header, read_tables
 from quorate.consul.catalog.json import JsonObject, checks_of, health_json, service_meta
 from quorate.consul.catalog.mesh import require_no_mesh
-from quorate.consul.catalog.near import nearest_first
+from quorate.consul.catalog.near import origin_of
 from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.endpoints.query.templates import KIND, TemplateError, render
 from quorate.consul.errors import DECODE_FAILED, HttpError
@@ -66,11 +65,14 @@ class QueryEndpoints:
         if request.method == "POST":
             return self._create(request)
 
-        def reader() -> tuple[int, Callable[[], bytes]]:
-            index = self._backend.catalog.table_index(QUERIES.name)
-            return index, lambda: encode_json([query for _, query in sorted(self._known.items())])
+        backend, extra = self._backend, consistency_header(request)
 
-        return read_list(self._backend, request, [topics.table(QUERIES.name)], reader, _readable)
+        def respond(index: int) -> Response:
+            found = [query for _, query in sorted(self._known.items())]
+            shown = _readable(request.authorizer, found) if request.authorizer.restricted else found
+            return mark_filtered(request, backend.response(index, encode_json(shown), extra), shown != found)
+
+        return read_tables(backend, request, [QUERIES], respond)
 
     def by_id(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``/v1/query/<id>``, and ``/execute`` and ``/explain`` with an ID or a name. Raises HttpError."""
@@ -161,18 +163,16 @@ class QueryEndpoints:
         proxies = request.argument("connect") == "true"
         if proxies or service["Connect"]:
             require_no_mesh(self._backend, request, service["Service"])
-        found = [] if proxies else self._instances(service)
-        nodes = [
-            _without_empty_tags(health_json(one, self._backend.node_of(one), self._backend.datacenter)) for one in found
-        ]
-        if authorizer.restricted:
-            nodes = acl_filter.instances(authorizer, nodes)
-        self._backend.env.random.shuffle(nodes)
-        if near := request.argument("near") or service["Near"]:
-            nodes = nearest_first(request, near, nodes)
-        result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
+        backend = self._backend
+        found, hidden = ([], False) if proxies else self._readable_instances(service, authorizer)
+        backend.env.random.shuffle(found)
+        if (origin := origin_of(request, service["Near"])) is not None:
+            found.sort(key=lambda one: origin.is_far(one.node, backend.node_of(one).address))
+        shown = found[:limit] if limit else found
+        nodes = [_without_empty_tags(health_json(one, backend.node_of(one), backend.datacenter)) for one in shown]
+        result = {"Service": service["Service"], "Nodes": nodes, "DNS": query["DNS"]}
         result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **self._meta(request)}
-        return mark_filtered(request, self._respond(request, result), len(nodes) < len(found))
+        return mark_filtered(request, self._respond(request, result), hidden)
 
     def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
         """Execute a query for DNS. ``agent`` is the node that ``_agent`` stands for, or empty. Raises HttpError.
@@ -182,21 +182,25 @@ class QueryEndpoints:
         _, query = self._resolved(name)
         if query["Token"]:
             authorizer = self._access.resolve(query["Token"])
-        found = [
-            one
-            for one in self._instances(query["Service"])
-            if authorizer.allows("service", one.service) and authorizer.allows("node", one.node)
-        ]
+        found, _ = self._readable_instances(query["Service"], authorizer)
         near, ttl = query["Service"]["Near"], query["DNS"]["TTL"]
         self._backend.env.random.shuffle(found)
         found.sort(key=lambda one: one.node.lower() != (agent if near == "_agent" else near).lower())
         return found, max(parse_duration(ttl), 0) // 10**9 if ttl else None
 
-    def _instances(self, service: JsonObject) -> list[Instance]:
+    def _readable_instances(self, service: JsonObject, authorizer: Authorizer) -> tuple[list[Instance], bool]:
+        """Return the selected instances that the client may read, and whether there are others."""
+        selected = self._instances(service)
+        if not authorizer.allows("service", self._backend.service_name(service["Service"])):
+            return [], any(selected)
+        found = list(selected)
+        readable = [one for one in found if authorizer.allows("node", one.node)]
+        return readable, len(readable) < len(found)
+
+    def _instances(self, service: JsonObject) -> Iterator[Instance]:
         backend = self._backend
         tags = [tag.lower() for tag in service["Tags"] or []]
         ignored = service["IgnoreCheckIDs"] or []
-        found = []
         for instance in () if service["Connect"] else backend.instances(backend.service_name(service["Service"])):
             node, own = backend.node_of(instance), {tag.lower() for tag in instance.tags}
             if not has_meta(node, (service["NodeMeta"] or {}).items()):
@@ -208,8 +212,7 @@ class QueryEndpoints:
             checks = [*node.checks, *checks_of(instance)]
             statuses = {check.status for check in checks if check.id not in ignored}
             if CRITICAL not in statuses and not (service["OnlyPassing"] and statuses - {PASSING}):
-                found.append(instance)
-        return found
+                yield instance
 
     def _meta(self, request: Request) -> JsonObject:
         mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"

@@ -12,6 +12,7 @@ from itertools import chain, count
 from typing import Final, TypeVar
 
 from quorate.common.time_units import MILLISECOND, MINUTE
+from quorate.consul.acl.rights import ACL_WRITE
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.endpoints.event import EVENTS
 from quorate.consul.endpoints.snapshot import archive
@@ -57,7 +58,7 @@ class SnapshotEndpoint:
         self._service = store.service
         self._catalog = catalog
         self._restoring = False
-        self.endpoints = {SNAPSHOT_PATH: Endpoint("GET,PUT", self._handle, SNAPSHOT_MAX, management=True, barrier=True)}
+        self.endpoints = {SNAPSHOT_PATH: Endpoint("GET,PUT", self._handle, ACL_WRITE, SNAPSHOT_MAX, barrier=True)}
 
     def _handle(self, request: Request, rest: str) -> Pending:
         if not self._catalog.registry.loaded:
