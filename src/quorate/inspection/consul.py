@@ -82,6 +82,11 @@ class ConsulInspector:
         query = {"keys": "", "separator": "/"}
         return await self._get(_key_path(prefix), lambda found: sorted(found or ()), query, optional=True)
 
+    async def all_keys(self) -> Sequence[ConsulKey]:
+        """Return all keys with their values, as of one moment."""
+        query = {"recurse": "", "consistent": ""}
+        return await self._get(_key_path(""), lambda found: [_key(one) for one in found or ()], query, optional=True)
+
     async def key(self, key: str) -> ConsulKey | None:
         """Return a key, or None if it does not exist."""
         return await self._get(_key_path(key), lambda found: _key(found[0]) if found else None, optional=True)

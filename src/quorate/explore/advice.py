@@ -1,0 +1,84 @@
+"""The cure for a wrong outcome. It follows from how the data differs, because one fault can expose many mistakes."""
+
+from enum import Enum
+
+from quorate.explore.data import ChangeKind, Difference
+from quorate.explore.findings import Trial
+
+
+class Diagnosis(Enum):
+    """A kind of mistake, with its title and its cure."""
+
+    LOST_UPDATE = (
+        "a concurrent update is lost or applied twice",
+        "The write is based on a read that is out of date. Write only the fields that change, and make the write "
+        "conditional on what was read (WHERE version = ..., WATCH), or lock before reading (SELECT ... FOR UPDATE).",
+    )
+    CHECK_THEN_ACT = (
+        "two concurrent runs pass the same check",
+        "Make the check and the write one atomic step: a unique constraint, a conditional UPDATE whose row count is "
+        "checked, SET NX, or a lock that is taken before the check.",
+    )
+    DUPLICATE = (
+        "an effect happens twice",
+        "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "
+        "every attempt, and let the receiver reject an id that it has seen (a unique constraint, an idempotency key).",
+    )
+    LOST_MESSAGE = (
+        "a message is never sent",
+        "Keep a durable note of the message until its receiver has confirmed it. After a database write, store it in "
+        "the same transaction (an outbox). In a worker, take the job under a lease in one step, check the result of "
+        "the send, and only then acknowledge the job or commit its offset.",
+    )
+    LOST_WORK = (
+        "accepted work is not done",
+        "Report success, acknowledge the job or commit the offset only after the write is confirmed. After an error, "
+        "retry or let the work be delivered again; do not swallow the error.",
+    )
+    PARTIAL = (
+        "a failed action is left half done",
+        "Put the writes into one transaction, and send messages through an outbox. If callers repeat this action "
+        "until it succeeds, set `retry` in the scenario.",
+    )
+    WRONG_VALUE = (
+        "the data ends with a wrong value",
+        "A request that ends with an error may have taken effect. Before repeating it or compensating for it, read "
+        "what happened, or record the operation's id in the same transaction, so that it is applied exactly once.",
+    )
+    LEFTOVER = (
+        "data is left that no run without faults has",
+        "If an error handler wrote it, check that the request had really failed. If it marks work in progress, give "
+        "it a lease, so that another process finishes or removes it.",
+    )
+    FAILED_CHECK = ("a check fails", "")
+
+    def __init__(self, title: str, cure: str) -> None:
+        self.title = title
+        self.cure = cure
+
+
+def diagnose(trial: Trial) -> Diagnosis:
+    """Return the mistake that best explains a wrong outcome."""
+    difference = trial.difference
+    if difference is None:
+        return Diagnosis.FAILED_CHECK
+    if trial.race:
+        return _diagnose_race(difference)
+
+    kinds = {change.kind for change in difference.changes}
+    if ChangeKind.DOUBLED in kinds:
+        return Diagnosis.DUPLICATE
+    if all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in difference.changes):
+        return Diagnosis.LOST_MESSAGE
+    is_incomplete = bool(kinds & {ChangeKind.MISSING, ChangeKind.STALE})
+    has_failed = not all(action.succeeded for action in trial.actions)
+    if has_failed and (is_incomplete or len(difference.serial) < len(trial.actions)):
+        return Diagnosis.PARTIAL
+    if is_incomplete:
+        return Diagnosis.LOST_WORK
+    return Diagnosis.WRONG_VALUE if ChangeKind.CHANGED in kinds else Diagnosis.LEFTOVER
+
+
+def _diagnose_race(difference: Difference) -> Diagnosis:
+    has_surplus = any(change.kind in (ChangeKind.DOUBLED, ChangeKind.EXTRA) for change in difference.changes)
+    return Diagnosis.CHECK_THEN_ACT if has_surplus or difference.impossible else Diagnosis.LOST_UPDATE

@@ -1,0 +1,44 @@
+"""The report for CI servers: JUnit XML, with one failure for each finding and one case for each other trial."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+from xml.etree.ElementTree import Element, SubElement, tostring
+
+from quorate.explore.findings import Result, Verdict
+from quorate.explore.reports import text
+
+_FORBIDDEN: Final = re.compile("[^\t\n -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+"""The characters that XML 1.0 (section 2.2) cannot represent."""
+
+
+def render(results: Sequence[Result]) -> str:
+    root = Element("testsuites")
+    root.extend([_suite(result) for result in results])
+    return _FORBIDDEN.sub("?", tostring(root, encoding="unicode")) + "\n"
+
+
+def _suite(result: Result) -> Element:
+    suite = Element("testsuite", name=result.name, time=f"{result.duration:.3f}")
+
+    def add_case(name: str, seconds: float) -> Element:
+        return SubElement(suite, "testcase", classname=result.name, name=name, time=f"{seconds:.3f}")
+
+    search = add_case("the search", 0)
+    if result.error:
+        SubElement(search, "error", message=result.error.partition("\n")[0]).text = result.error
+    for found in result.findings:
+        case = add_case(str(found.trial), sum(trial.duration for trial in found.trials))
+        SubElement(case, "failure", message=text.title(found)).text = text.finding(found)
+    for trial in result.trials:
+        if trial.verdict is Verdict.WRONG:
+            continue
+        case = add_case(str(trial), trial.duration)
+        if trial.verdict in (Verdict.NOT_REACHED, Verdict.UNCONFIRMED, Verdict.UNDECIDED):
+            SubElement(case, "skipped", message=trial.verdict.value).text = trial.failure
+
+    suite.set("tests", str(len(suite)))
+    for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
+        suite.set(attribute, str(len(suite.findall(f"*/{tag}"))))
+    SubElement(suite, "system-out").text = text.closing(result)
+    return suite

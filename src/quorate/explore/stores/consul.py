@@ -1,0 +1,38 @@
+"""The keys in Consul's key-value store."""
+
+from quorate.explore import payloads
+from quorate.explore.data import Entry, EntryKind
+from quorate.explore.stores.store import Store, StoreBusyError
+from quorate.inspection.consul import ConsulInspector, ConsulKey
+
+
+class ConsulStore(Store):
+    """The keys of one datacenter. Sessions and registrations belong to the running processes, and stay as they are."""
+
+    def __init__(self, address: str) -> None:
+        self._client = ConsulInspector(address)
+        self._seed: dict[str, ConsulKey] = {}
+
+    async def save_seed(self) -> None:
+        self._seed = await self._keys()
+
+    async def restore(self) -> None:
+        present = await self._keys()
+        for name in sorted(present.keys() | self._seed.keys()):
+            found, saved = present.get(name), self._seed.get(name)
+            index = found.modified if found else 0
+            if saved is None:
+                restored = await self._client.delete(name, index)
+            elif found is None or (found.value, found.flags) != (saved.value, saved.flags):
+                restored = await self._client.put(name, saved.value, index, saved.flags)
+            else:
+                continue
+            if not restored:
+                raise StoreBusyError(f"cannot restore the Consul key {name}: the application is writing it")
+
+    async def read(self) -> list[Entry]:
+        keys = await self._keys()
+        return [Entry(EntryKind.CONSUL_KEY, name, payloads.fields("value", key.value)) for name, key in keys.items()]
+
+    async def _keys(self) -> dict[str, ConsulKey]:
+        return {key.key: key for key in await self._client.all_keys()}

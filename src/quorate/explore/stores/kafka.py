@@ -1,0 +1,58 @@
+"""The committed records that a run has added to Kafka's topics."""
+
+from typing import Final
+
+from quorate.explore import payloads
+from quorate.explore.data import Entry, EntryKind
+from quorate.explore.stores.store import Store, StoreError
+from quorate.inspection.kafka import KafkaClient, Record
+
+_TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-", "x-datadog-", "sentry-trace")
+"""Each attempt has a new span, which does not make its record a new message."""
+
+
+class KafkaStore(Store):
+    """All topics of a cluster. Deleting one would disturb its consumers, so a run only gets new starting offsets."""
+
+    def __init__(self, hosts: str) -> None:
+        self._client = KafkaClient(hosts)
+        self._starts: dict[str, dict[int, int]] = {}
+
+    async def save_seed(self) -> None:
+        await self.mark()
+
+    async def restore(self) -> None:
+        await self.mark()
+
+    async def mark(self) -> None:
+        self._starts = await self._end_offsets()
+
+    async def read(self) -> list[Entry]:
+        entries = []
+        for topic, ends in (await self._end_offsets()).items():
+            starts = dict.fromkeys(ends, 0) | self._starts.get(topic, {})
+            if starts != ends:
+                records = await self._client.read(topic, offset=starts, limit=None, max_bytes=None)
+                entries += [_entry(record) for record in records]
+        return entries
+
+    async def close(self) -> None:
+        self._client.close()
+
+    async def _end_offsets(self) -> dict[str, dict[int, int]]:
+        offsets: dict[str, dict[int, int]] = {}
+        for topic in await self._client.topics():
+            for partition in topic.partitions:
+                if partition.end_offset is None:
+                    raise StoreError(f"cannot read topic {topic.name}: partition {partition.id} reports no end offset")
+                offsets.setdefault(topic.name, {})[partition.id] = partition.end_offset
+        return offsets
+
+
+def _entry(record: Record) -> Entry:
+    fields = {} if record.key is None else payloads.fields("key", record.key)
+    fields |= payloads.fields("value", record.value)
+    for name, value in record.headers:
+        if not name.lower().startswith(_TRACING_HEADERS):
+            fields |= payloads.fields(f"headers.{name}", value)
+    return Entry(EntryKind.RECORD, record.topic, fields)

@@ -1,0 +1,123 @@
+"""The rows of all tables in a PostgreSQL database."""
+
+import json
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, Final, NamedTuple
+
+from quorate.common.extras import importing
+from quorate.explore import payloads
+from quorate.explore.data import FIRST_NEW_ID, Entry, EntryKind
+from quorate.explore.stores.store import Store, StoreBusyError, StoreError
+
+with importing("postgres", "Searching an application on PostgreSQL"):
+    import psycopg
+    from psycopg.sql import SQL, Identifier
+
+_Cursor = psycopg.AsyncCursor[tuple[Any, ...]]
+
+_TABLES: Final = """
+    SELECT nspname, relname, ARRAY(
+        SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY(indkey)
+        WHERE indrelid = class.oid AND indisprimary ORDER BY attnum)
+    FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
+    WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
+    ORDER BY nspname, relname
+"""
+_ADVANCE_SEQUENCES: Final = """
+    SELECT setval(seqrelid, %(first)s, false) FROM pg_sequence
+    WHERE seqincrement > 0 AND seqmax > %(first)s AND coalesce(pg_sequence_last_value(seqrelid), seqstart) < %(first)s
+"""
+_BYTEA: Final = re.compile(r"\\x((?:[0-9a-f]{2})*)")
+
+
+class _Table(NamedTuple):
+    schema: str
+    name: str
+    primary_key: tuple[str, ...]
+
+    @property
+    def identifier(self) -> Identifier:
+        return Identifier(self.schema, self.name)
+
+    def entry(self, row: str) -> Entry:
+        fields = {}
+        for column, value in json.loads(row, parse_float=str).items():
+            binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
+            fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
+        resource = self.name if self.schema == "public" else f"{self.schema}.{self.name}"
+        return Entry(EntryKind.ROW, resource, fields, self.primary_key)
+
+
+class PostgresStore(Store):
+    """One database. ``restore`` needs a superuser.
+
+    Sequences move to ``FIRST_NEW_ID`` once, and are never put back: a running application may have reserved a block of
+    ids, or may remember the last id that it has processed.
+    """
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
+        self._seed_rows: dict[_Table, list[str]] = {}
+        self._seed_copies: dict[_Table, bytes] = {}
+
+    async def save_seed(self) -> None:
+        async with self._transaction("save") as cursor:
+            await cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            self._seed_rows = await _rows(cursor)
+            for table in self._seed_rows:
+                async with cursor.copy(SQL("COPY {} TO STDOUT").format(table.identifier)) as copy:
+                    self._seed_copies[table] = b"".join([bytes(block) async for block in copy])
+            await cursor.execute(_ADVANCE_SEQUENCES, {"first": FIRST_NEW_ID})
+
+    async def restore(self) -> None:
+        async with self._transaction("restore") as cursor:
+            # A replica runs no triggers and checks no foreign keys, so the order of the tables does not matter.
+            await cursor.execute("SET LOCAL session_replication_role = replica")
+            for table, rows in (await _rows(cursor)).items():
+                if rows == self._seed_rows.get(table, []):
+                    continue
+                # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
+                await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
+                async with cursor.copy(SQL("COPY {} FROM STDIN").format(table.identifier)) as copy:
+                    await copy.write(self._seed_copies.get(table, b""))
+
+    async def read(self) -> list[Entry]:
+        async with self._transaction("read") as cursor:
+            tables = await _rows(cursor)
+        return [table.entry(row) for table, rows in tables.items() for row in rows]
+
+    async def close(self) -> None:
+        if self._connection:
+            await self._connection.close()
+
+    @asynccontextmanager
+    async def _transaction(self, verb: str) -> AsyncIterator[_Cursor]:
+        try:
+            if self._connection is None or self._connection.closed:
+                self._connection = await psycopg.AsyncConnection.connect(self._url, autocommit=True)
+                await self._connection.execute("SET lock_timeout = '2s'; SET jit = off")
+            async with self._connection.transaction(), self._connection.cursor() as cursor:
+                yield cursor
+        except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
+            raise StoreBusyError(f"cannot {verb} the data in PostgreSQL: the application holds a lock") from error
+        except psycopg.errors.UniqueViolation as error:
+            raise StoreBusyError(f"cannot {verb} the data in PostgreSQL: the application is writing") from error
+        except psycopg.Error as error:
+            raise StoreError(f"cannot {verb} the data in PostgreSQL: {error}") from error
+
+
+async def _rows(cursor: _Cursor) -> dict[_Table, list[str]]:
+    """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
+    await cursor.execute(_TABLES)
+    tables = [_Table(schema, name, tuple(key)) for schema, name, key in await cursor.fetchall()]
+    rows: dict[_Table, list[str]] = {table: [] for table in tables}
+    if tables:
+        select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")
+        selects = [select.format(index, table.identifier) for index, table in enumerate(tables)]
+        await cursor.execute(SQL(" UNION ALL ").join(selects))
+        for index, row in await cursor.fetchall():
+            rows[tables[index]].append(row)
+    return rows

@@ -1,0 +1,143 @@
+"""The keys in all databases of a Redis server."""
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from quorate.explore import payloads
+from quorate.explore.data import Entry, EntryKind
+from quorate.explore.stores.store import Store
+from quorate.inspection.sentinel import SentinelInspector
+
+# Scripts are atomic, so the application cannot move a job between two keys while they are read.
+_READ: Final = """
+local reads = {string = {'GET'}, hash = {'HGETALL'}, set = {'SMEMBERS'}, list = {'LRANGE', 0, -1},
+    zset = {'ZRANGE', 0, -1, 'WITHSCORES'}, stream = {'XRANGE', '-', '+'}}
+local found = {}
+for _, key in ipairs(redis.call('KEYS', '*')) do
+    if redis.call('PTTL', key) == -1 then
+        local kind = redis.call('TYPE', key).ok
+        local read = reads[kind] or {'DUMP'}
+        found[#found + 1] = {key, kind, redis.call(read[1], key, unpack(read, 2))}
+    end
+end
+return found
+"""
+_DUMP: Final = """
+local found = {}
+for _, key in ipairs(redis.call('KEYS', '*')) do
+    found[#found + 1] = {key, redis.call('PTTL', key), redis.call('DUMP', key)}
+end
+return found
+"""
+_AGE: Final = """
+for _, key in ipairs(redis.call('KEYS', '*')) do
+    local ttl = redis.call('PTTL', key)
+    if ttl >= 0 then redis.call('PEXPIRE', key, string.format('%d', math.max(ttl - ARGV[1], 0))) end
+    if redis.call('TYPE', key).ok == 'stream' then
+        for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
+            for _, pending in ipairs(redis.call('XPENDING', key, group[2], '-', '+', 10000)) do
+                redis.call('XCLAIM', key, group[2], pending[2], 0, pending[1], 'IDLE', pending[3] + ARGV[1], 'JUSTID')
+            end
+        end
+    end
+end
+"""
+"""Shortens the TTLs, and lengthens the idle time after which a consumer claims the entries of a dead one."""
+_TIMEOUT_SECONDS: Final = 30
+
+
+class _Dump(NamedTuple):
+    ttl_ms: int
+    """It is -1 if the key does not expire."""
+    value: bytes
+
+
+class RedisStore(Store):
+    """One server, given as ``host:port`` or as a URL.
+
+    Keys with a TTL are restored but not compared. They are caches, locks and heartbeats, and will vanish anyway.
+    """
+
+    def __init__(self, address: str) -> None:
+        url = urlsplit(address if "://" in address else f"redis://{address}")
+        host = url.netloc.rpartition("@")[2]
+        self._address = host if url.port else f"{host}:6379"
+        user, password = unquote(url.username or ""), unquote(url.password or "")
+        self._client = SentinelInspector(self._address, timeout=_TIMEOUT_SECONDS, user=user, password=password)
+        self._seed: dict[tuple[str, bytes], _Dump] = {}
+
+    async def save_seed(self) -> None:
+        self._seed = await self._dump()
+
+    async def restore(self) -> None:
+        # FLUSHALL would fail the application's blocked XREADGROUP, so only keys that differ are touched.
+        present = await self._dump()
+        commands: list[tuple[str, ...]] = []
+        for database, key in present.keys() - self._seed.keys():
+            commands += [("SELECT", database), ("DEL", _argument(key))]
+        for (database, key), dump in self._seed.items():
+            if present.get((database, key)) != dump:
+                ttl = "0" if dump.ttl_ms < 0 else str(dump.ttl_ms + 1)  # For RESTORE, 0 means no TTL.
+                commands += [("SELECT", database), ("RESTORE", _argument(key), ttl, _argument(dump.value), "REPLACE")]
+        await self._execute(("MULTI",), *commands, ("EXEC",))
+
+    async def read(self) -> list[Entry]:
+        entries: list[Entry] = []
+        for database, keys in (await self._in_each_database(_READ)).items():
+            prefix = "" if database == "0" else f"db{database}/"
+            for key, kind, value in sorted(keys):
+                entries += _entries(prefix + payloads.text(key), kind, value)
+        return entries
+
+    async def age(self, seconds: float) -> None:
+        await self._in_each_database(_AGE, str(round(seconds * 1000)))
+
+    async def _dump(self) -> dict[tuple[str, bytes], _Dump]:
+        databases = await self._in_each_database(_DUMP)
+        return {(database, key): _Dump(*dump) for database, keys in databases.items() for key, *dump in keys}
+
+    async def _in_each_database(self, script: str, *arguments: str) -> dict[str, Any]:
+        keyspace = await self._execute(("INFO", "keyspace"))
+        return {
+            database: await self._execute(("SELECT", database), ("EVAL", script, "0", *arguments))
+            for database in re.findall(r"^db(\d+):", keyspace.decode(), re.MULTILINE)
+        }
+
+    async def _execute(self, *commands: tuple[str, ...]) -> Any:
+        """Return the reply to the last of the commands."""
+        return (await self._client.execute(self._address, *commands))[-1]
+
+
+def _argument(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")
+
+
+def _entries(key: str, kind: bytes, value: Any) -> Iterator[Entry]:
+    """Yield a hash as one row, and a collection as one entry for each member."""
+    match kind:
+        case b"hash":
+            yield Entry(EntryKind.KEY, key, _named_fields(value))
+        case b"list" | b"set":
+            for member in value:
+                yield Entry(EntryKind.KEY, key, payloads.fields("member", member))
+        case b"zset":
+            for member, score in _pairs(value):
+                yield Entry(EntryKind.KEY, key, payloads.fields("member", member) | {"score": score.decode()})
+        case b"stream":
+            for _, names_and_values in value:
+                yield Entry(EntryKind.RECORD, key, _named_fields(names_and_values))
+        case _:
+            yield Entry(EntryKind.KEY, key, payloads.fields("value", value))
+
+
+def _pairs(reply: list[bytes]) -> list[tuple[bytes, bytes]]:
+    return sorted(zip(reply[::2], reply[1::2], strict=True))
+
+
+def _named_fields(reply: list[bytes]) -> dict[str, str]:
+    fields = {}
+    for name, value in _pairs(reply):
+        fields.update(payloads.fields(payloads.text(name), value))
+    return fields

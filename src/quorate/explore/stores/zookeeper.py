@@ -1,0 +1,67 @@
+"""The persistent znodes of a ZooKeeper ensemble."""
+
+import re
+from contextlib import suppress
+from typing import Final
+
+from quorate.explore import payloads
+from quorate.explore.data import Entry, EntryKind
+from quorate.explore.masks import NEW_ID
+from quorate.explore.stores.store import Store
+from quorate.inspection.errors import NotFoundError
+from quorate.inspection.zookeeper import Znode, ZooKeeperClient
+
+_SEQUENCE_NUMBER: Final = re.compile(r"\d{10}(?=/|$)")
+
+
+class ZooKeeperStore(Store):
+    """One ensemble. Ephemeral znodes belong to the running processes, and are neither restored nor compared."""
+
+    def __init__(self, hosts: str) -> None:
+        self._client = ZooKeeperClient(hosts)
+        self._seed: dict[str, bytes] = {}
+        self._folders: set[str] = set()
+        """The empty znodes that have had children. A recipe creates its folder once, and then relies on it."""
+
+    async def save_seed(self) -> None:
+        self._seed = {znode.path: znode.data for znode in await self._znodes()}
+
+    async def restore(self) -> None:
+        present = {znode.path: znode.data for znode in await self._znodes()}
+        for path in reversed(present):
+            if path not in self._seed and path not in self._folders:
+                with suppress(NotFoundError):
+                    await self._client.delete(path, recursive=True)
+        for path, data in self._seed.items():
+            if path not in present:
+                await self._client.create(path, data)
+            elif present[path] != data:
+                await self._client.set(path, data)
+
+    async def read(self) -> list[Entry]:
+        present = {znode.path: znode.data for znode in await self._znodes()}
+        # An empty znode of the seed may become a folder during any run, so only its absence is an entry.
+        empty_in_seed = {path for path, data in self._seed.items() if not data}
+        entries = [_entry(path, {"deleted": "true"}) for path in sorted(empty_in_seed - present.keys())]
+        for path, data in present.items():
+            if data or not (path in self._folders or path in empty_in_seed):
+                entries.append(_entry(path, payloads.fields("data", data)))
+        return entries
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def _znodes(self) -> list[Znode]:
+        """Return the application's persistent znodes, parents first."""
+        await self._client.sync()
+        znodes = []
+        for path in await self._client.descendants("/"):
+            if path.split("/")[1] != "zookeeper":
+                with suppress(NotFoundError):
+                    znodes.append(await self._client.get(path))
+        self._folders = {znode.path for znode in znodes if znode.stat.cversion and not znode.data}
+        return [znode for znode in znodes if not znode.stat.ephemeral_owner]
+
+
+def _entry(path: str, fields: dict[str, str]) -> Entry:
+    return Entry(EntryKind.ZNODE, _SEQUENCE_NUMBER.sub(NEW_ID, path), fields)

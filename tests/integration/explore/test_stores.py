@@ -1,0 +1,179 @@
+"""Each store reads what real clients have written, and puts the seed back while they stay connected."""
+
+import asyncio
+import pickle
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing
+
+import consul
+import psycopg
+import pytest
+import redis
+from confluent_kafka import Producer
+from kazoo.client import KazooClient
+from tests.support.clusters import running_cluster
+
+from quorate.explore.reports.text import describe
+from quorate.explore.stores.consul import ConsulStore
+from quorate.explore.stores.kafka import KafkaStore
+from quorate.explore.stores.postgres import PostgresStore
+from quorate.explore.stores.redis import RedisStore
+from quorate.explore.stores.store import Store, StoreBusyError
+from quorate.explore.stores.zookeeper import ZooKeeperStore
+from quorate.explore.verdict import Judge, Observation
+from quorate.testing import Cluster
+
+pytestmark = pytest.mark.slow
+TIMEOUT_S = 60
+
+
+@pytest.fixture
+def database() -> Iterator[str]:
+    with running_cluster(postgres=1) as cluster:
+        yield cluster.postgres.url
+
+
+@pytest.fixture
+def with_redis() -> Iterator[Cluster]:
+    with running_cluster(redis=1) as cluster:
+        yield cluster
+
+
+def changes(open_store: Callable[[], Store], application: Callable[[], object]) -> list[str]:
+    """Return what the application changes, after checking that a restore undoes it and lets it happen again."""
+
+    async def run() -> list[str]:
+        store = open_store()
+        try:
+            await store.save_seed()
+            seed = await store.read()
+            runs = []
+            for _ in range(2):
+                await asyncio.to_thread(application)
+                difference = Judge(seed, []).judge(Observation((), await store.read())).difference
+                assert difference
+                runs.append(sorted(map(describe, difference.changes)))
+                await store.restore()
+                assert Counter(await store.read()) == Counter(seed)
+            assert runs[0] == runs[1]
+            return runs[0]
+        finally:
+            await store.close()
+
+    return asyncio.run(run())
+
+
+def test_postgres(database: str) -> None:
+    schema = """
+        CREATE TABLE users (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, one text,
+            size int GENERATED ALWAYS AS (length(one)) STORED);
+        CREATE SCHEMA "My %s";
+        CREATE TABLE "My %s".orders (id bigserial, owner int REFERENCES users ON DELETE CASCADE, body jsonb, job bytea);
+        CREATE TABLE kept (owner int REFERENCES users ON DELETE CASCADE, id smallserial);
+        INSERT INTO users (one) VALUES ('Ann'); INSERT INTO kept VALUES (1)"""
+    writes = rf"""
+        UPDATE users SET one = 'Anna';
+        INSERT INTO "My %s".orders VALUES
+            (DEFAULT, 1, jsonb_build_object('at', now()), '\x{pickle.dumps({"n": 2}).hex()}')"""
+    with psycopg.connect(database, autocommit=True) as writer, psycopg.connect(database) as reader:
+        writer.execute(schema)
+        reader.execute("SELECT * FROM users")  # It stays idle in its transaction.
+        assert changes(lambda: PostgresStore(database), lambda: writer.execute(writes)) == [
+            "changed row users (id=1): one is Anna, expected Ann; size is 4, expected 3",
+            "extra row My %s.orders: id=<id>, owner=1, body.at=<time>, job.n=2",
+        ]
+
+        def keep_a_lock() -> None:
+            writer.execute(writes)
+            reader.execute("SELECT * FROM users FOR UPDATE")
+
+        with pytest.raises(StoreBusyError, match="holds a lock"):
+            changes(lambda: PostgresStore(database), keep_a_lock)
+
+
+def test_redis(with_redis: Cluster) -> None:
+    address = with_redis.redis.addresses[0]
+    with closing(redis.Redis.from_url(f"redis://{address}/3")) as client:
+        client.hset("job", mapping={"state": "new", "data": b"\xff"})
+        client.set("lock", "a", ex=3600)
+        client.set("session", "a", ex=36000)
+        client.xgroup_create("events", "workers", mkstream=True)
+
+        def application() -> None:
+            client.hset("job", "state", "done")
+            client.rpush(b"list\xff", '{"n": 1}')
+            client.zadd("due", {"job": 5})
+            client.xadd("events", {"type": "paid"})
+            assert client.xreadgroup("workers", "dead", {"events": ">"})
+            assert client.set("cache", "a", ex=3600, nx=True)
+
+        assert changes(lambda: RedisStore(address), application) == [
+            "changed Redis key db3/job: state is done, expected new",
+            "extra Redis key db3/due: member=job, score=5",
+            r"extra Redis key db3/list\xff: member.n=1",
+            "extra record db3/events: type=paid",
+        ]
+        application()
+        asyncio.run(RedisStore(address).age(7200))
+        assert (client.exists("lock"), client.exists("session")) == (0, 1)
+        assert client.xpending_range("events", "workers", "-", "+", 1, idle=3_600_000)
+
+
+def test_kafka() -> None:
+    with running_cluster(kafka=1) as cluster:
+        cluster.kafka.create_topic("orders", 2)
+        producer = Producer({"bootstrap.servers": cluster.kafka.hosts})
+
+        def application() -> None:
+            producer.produce("orders", b'{"n": 1}', b"k", headers={"traceparent": "00-1", "type": "paid"})
+            assert producer.flush(TIMEOUT_S) == 0
+
+        application()
+        found = changes(lambda: KafkaStore(cluster.kafka.hosts), application)
+        assert found == ["extra record orders: key=k, value.n=1, headers.type=paid"]
+
+
+def test_zookeeper() -> None:
+    with running_cluster(zookeeper=1) as cluster, closing(KazooClient(cluster.zookeeper.hosts, 40)) as client:
+        client.start(TIMEOUT_S)
+        try:
+            for path, data in {"/count": b"0", "/flag": b"", "/queue": b""}.items():
+                client.create(path, data)
+            client.create("/leader", ephemeral=True)
+            lock = client.Lock("/locks/count")
+
+            def application() -> None:
+                with lock:
+                    client.set("/count", b"1")
+                    client.delete("/flag")
+                    client.create("/queue/job-", b"a", sequence=True)
+
+            assert changes(lambda: ZooKeeperStore(cluster.zookeeper.hosts), application) == [
+                "changed znode /count: data is 1, expected 0",
+                "extra znode /flag: deleted=true",
+                "extra znode /queue/job-<id>: data=a",
+            ]
+            assert client.exists("/leader")
+        finally:
+            client.stop()
+
+
+def test_consul() -> None:
+    with running_cluster(registry=1) as cluster:
+        address = cluster.registry.addresses[0]
+        host, port = address.split(":")
+        keys = consul.Consul(host, int(port)).kv
+        keys.put("a/count", "0")
+        keys.put("old", "x")
+
+        def application() -> None:
+            keys.put("a/count", "1")
+            keys.put("new", "y")
+            keys.delete("old")
+
+        assert changes(lambda: ConsulStore(address), application) == [
+            "changed Consul key a/count: value is 1, expected 0",
+            "extra Consul key new: value=y",
+            "missing Consul key old: value=x",
+        ]

@@ -1,0 +1,137 @@
+"""The verdict on the final data, with its masks and payloads."""
+
+import base64
+import json
+import pickle
+import zlib
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from uuid import UUID
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.explore import payloads
+from quorate.explore.data import Entry, EntryKind
+from quorate.explore.findings import ActionResult
+from quorate.explore.stores.messages import call
+from quorate.explore.verdict import Judge, Observation, UnstableDataError
+
+A, B, C, D = (str(UUID(int=number)) for number in range(4))
+
+
+def row(table: str, **fields: object) -> Entry:
+    return Entry(EntryKind.ROW, table, {name: str(value) for name, value in fields.items()}, ("id",))
+
+
+def run(actions: str, *data: Entry) -> Observation:
+    """An action that ends with ``!`` has failed."""
+    return Observation([ActionResult(name.rstrip("!"), not name.endswith("!")) for name in actions.split()], data)
+
+
+def signature(judge: Judge, observation: Observation) -> str | None:
+    difference = judge.judge(observation).difference
+    return difference.signature if difference else None
+
+
+NEW, PAID, MAIL = row("orders", id=1, paid=0), row("orders", id=1, paid=1), call("POST", "/mail", A, b"to=ann")
+
+
+@pytest.mark.parametrize(
+    ("observation", "expected"),
+    [
+        (run("pay", PAID, MAIL), None),
+        (run("pay!", PAID, MAIL), None),
+        (run("pay!", NEW), None),
+        (run("pay! pay", PAID, MAIL), None),
+        (run("pay", PAID, MAIL, MAIL), None),
+        (run("pay", PAID, MAIL, call("POST", "/mail", B, b"to=ann")), "doubled POST /mail"),
+        (run("pay", NEW), "missing POST /mail, stale orders.paid"),
+        (run("pay!", PAID), "missing POST /mail"),
+        (run("pay", row("orders", id=1, paid=2), MAIL), "changed orders.paid"),
+        (run("pay!", NEW, row("refunds", id=1)), "extra refunds"),
+        (run("pay pay", PAID, MAIL), "success of pay and pay"),
+    ],
+)
+def test_the_data_must_be_that_of_a_serial_run(observation: Observation, expected: str | None) -> None:
+    judge = Judge([NEW], [run("pay", PAID, MAIL), run("pay pay!", PAID, MAIL)])
+    assert signature(judge, observation) == expected
+
+
+def test_accept_covers_only_its_own_difference() -> None:
+    judge = Judge([NEW], [run("pay", PAID, MAIL)], accept=["missing POST /mail"])
+    assert judge.judge(run("pay", PAID)).accepted
+    assert not judge.judge(run("pay", NEW)).accepted
+
+
+def test_ignore_takes_resources_columns_and_payloads() -> None:
+    judge = Judge([NEW], [run("pay", PAID, MAIL)], ignore=["log_*", "orders.paid", "POST /mail.body"])
+    assert signature(judge, run("pay", NEW, row("log_1"), call("POST", "/mail", A, b"to=bob"))) is None
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_equal"),
+    [
+        ("order-900000001", "order-900000777", True),
+        (C, D, True),
+        (A, B, False),
+        ("2027-01-01T10:00:00+00:00", "2027-01-01 12:00:00.25", True),
+        ("1798790000.5", "1798797200123", True),
+        ("2027-01-01T10:00:00", "null", False),
+        ("1000000000", "1000000001", False),
+    ],
+)
+def test_new_ids_and_times_are_masked(one: str, other: str, is_equal: bool) -> None:
+    judge = Judge([row("users", id=A), row("users", id=B)], [run("add", row("t", value=one))])
+    assert (signature(judge, run("add", row("t", value=other))) is None) == is_equal
+
+
+def test_random_fields_and_names_are_learned() -> None:
+    judge = Judge([], [run("add", row(f"cart:{token}", token=token, items=1)) for token in ("xQz", "pLm")])
+    assert signature(judge, run("add", row("cart:abc", token="abc", items=2))) == "changed cart:<id>.items"
+    assert judge.notes[0].endswith("cart:<id>.token")
+
+
+def test_a_varying_number_of_rows_is_an_error() -> None:
+    with pytest.raises(UnstableDataError, match=r'(?s)log: 1, and then 0.*ignore = \["old", "log"\]'):
+        Judge([], [run("add", row("log")), run("add")], ignore=["old"])
+
+
+def test_the_seeds_of_two_jobs_are_equated() -> None:
+    seed = [row("users", id=A, salt="a"), row("users", id=B, salt="b")]
+    other = [row("users", id=D, salt="d"), row("users", id=C, salt="c")]
+    judge = Judge(seed, [run("add", *seed, row("orders", user=A))])
+    assert signature(judge, run("add", *other, row("orders", user=D))._replace(seed=other)) is None
+    assert signature(judge, run("add", *other, row("orders", user=C))._replace(seed=other)) == "changed orders.user"
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        json.dumps,
+        msgpack.packb,
+        pickle.dumps,
+        lambda value: zlib.compress(pickle.dumps(value)),
+        lambda value: base64.b64encode(json.dumps(value).encode()),
+    ],
+)
+def test_payloads_are_taken_apart(encode: Callable[[object], object]) -> None:
+    assert payloads.fields("job", encode({"args": ["a", None]})) == {"job.args.0": "a", "job.args.1": "null"}
+
+
+def test_a_pickle_is_not_executed(tmp_path: Path) -> None:
+    class Job:
+        def __reduce__(self) -> tuple[object, ...]:
+            return open, (str(tmp_path / "made"), "w")
+
+    found = payloads.fields("job", pickle.dumps([UUID(B), datetime(2027, 1, 1, tzinfo=UTC), Job()]))
+    assert (found["job.0"], found["job.1"], found["job.2.open.1"]) == (B, "<time>", "w")
+    assert not (tmp_path / "made").exists()
+
+
+@given(st.sampled_from([b"", b"{", b"\x78\x9c", b"\x81", b"\x92"]), st.binary(max_size=20))
+def test_any_bytes_are_a_payload(header: bytes, rest: bytes) -> None:
+    assert payloads.fields("value", header + rest)

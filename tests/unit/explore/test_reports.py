@@ -1,0 +1,73 @@
+"""The grouping of wrong outcomes, their advice, and the three reports."""
+
+import tomllib
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import pytest
+
+from quorate.explore.advice import Diagnosis, diagnose
+from quorate.explore.data import Change, ChangeKind, Difference, Entry, EntryKind
+from quorate.explore.findings import ActionResult, Event, Result, Trial, Verdict
+from quorate.explore.reports import html, junit, text
+
+ORDER = Entry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
+STALE = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={"id": "1", "paid": "true"}))
+DOUBLED = Change(ChangeKind.DOUBLED, ORDER)
+UNSENT = Change(ChangeKind.MISSING, Entry(EntryKind.RECORD, "events", {}))
+EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
+
+
+def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial:
+    actions, difference = [ActionResult("pay", succeeded)], Difference(changes, ("pay",))
+    return Trial(
+        "lost response", "web: COMMIT", Verdict.WRONG, actions, race=race, difference=difference, events=EVENTS
+    )
+
+
+@pytest.mark.parametrize(
+    ("trial", "expected"),
+    [
+        (wrong(UNSENT), Diagnosis.LOST_MESSAGE),
+        (wrong(DOUBLED), Diagnosis.DUPLICATE),
+        (wrong(STALE), Diagnosis.LOST_WORK),
+        (wrong(STALE, succeeded=False), Diagnosis.PARTIAL),
+        (wrong(STALE, race=True), Diagnosis.LOST_UPDATE),
+        (wrong(DOUBLED, race=True), Diagnosis.CHECK_THEN_ACT),
+    ],
+)
+def test_the_advice_follows_from_the_difference(trial: Trial, expected: Diagnosis) -> None:
+    assert diagnose(trial) is expected
+
+
+def test_one_finding_for_each_cause() -> None:
+    result = Result("shop")
+    assert result.add(wrong(UNSENT))
+    assert not result.add(replace(wrong(UNSENT), fault="refusal", point="web: Produce"))
+    assert result.add(wrong(STALE))
+    assert result.add(wrong(STALE, race=True))
+    assert result.add(wrong(DOUBLED))
+
+
+def test_the_reports() -> None:
+    result = Result("shop")
+    for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_REACHED)):
+        result.add(trial)
+    report = text.render(result)
+    assert "stale row orders (id=1): paid is false, expected true" in report
+    assert report.endswith("shop: 1 finding from 2 faults in 0 s, 1 not reached")
+    assert report.replace("\n", "").isprintable()
+    assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {"accept": ["stale orders.paid"]}
+
+    (suite,) = ElementTree.fromstring(junit.render([result]))
+    assert [suite.get(name) for name in ("failures", "errors", "skipped")] == ["1", "0", "1"]
+
+    page = html.render([result]).encode()
+    assert b'aria-label="web to postgres"' in page
+    assert b"<script" not in page
+
+
+def test_an_error_is_never_a_clean_result() -> None:
+    result = Result("shop", error="web did not start")
+    assert text.render(result) == "shop: not searched: web did not start"
+    assert 'errors="1"' in junit.render([result])
