@@ -186,7 +186,7 @@ class _Server:
             if name == "postgres":
                 continue  # None of its processes is forked.
             if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
-                for module in ("runtime.net.faults", "faults.interceptor", "ensembles.trial", *_MODULES.get(name, ())):
+                for module in ("runtime.net.faults", "faults.injector", "ensembles.trial", *_MODULES.get(name, ())):
                     import_module(f"quorate.{module}")
                 if name == "kafka":
                     self._codecs = self._codecs or _KafkaCodecs()

@@ -27,7 +27,7 @@ SHARED_DESCRIPTORS: set[int] = set()
 """The descriptors that stay open in all forked descendants of this process."""
 _SERVERS = {
     SUPERVISOR: (),
-    REDIS_PROXY: ("faults.interceptor", "faults.protocols.redis", "runtime.net.faults"),
+    REDIS_PROXY: ("faults.injector", "faults.protocols.redis", "runtime.net.faults"),
     "zookeeper": ("node.zookeeper.process",),
     "sentinel": ("node.sentinel.process",),
     "serve": ("node.store.process",),

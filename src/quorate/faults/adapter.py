@@ -2,43 +2,22 @@
 
 import struct
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from re import Pattern
+from typing import Any, Final, Generic, TypeVar
 
 from quorate.errors import QuorateError
+from quorate.faults.request import Outcome, Request
 
 MALFORMED: Final = (QuorateError, struct.error, ValueError, LookupError)
 """The errors that an adapter may raise for bytes that it cannot parse. Such bytes pass unchanged."""
 
 
-@dataclass(slots=True)
-class Request:
-    """A request, as the rules and the log see it."""
-
-    operation: str
-    """Empty for a request that gets no faults and is not logged."""
-    names: Mapping[str, Sequence[str]]
-    """The topics, paths or keys in the request, by selector. They are logged, so they include no values or secrets."""
-    id: bytes = b""
-    """The ``Adapter.response_id`` of its response. Requests with equal ids get their responses in order."""
-    write: bool = False
-    client: str = ""
-    """The name that the client has given itself."""
-    own: bool = False
-    """Whether Quorate sent it, and not the application. A ``client`` that equals ``faults.HELPER`` implies this."""
-    has_response: bool = True
-    partitions: Sequence[tuple[str, str]] = ()
-    """The pairs of a topic and a partition, for rules that select both."""
-    sessions: Sequence[str] = ()
-    """The sessions or group memberships in whose name it is sent. ``Adapter.outcome`` may set those that it began."""
-    ends_sessions: bool = False
-    """Whether it ends these sessions."""
-    detail: Any = None
-    """Whatever else the adapter needs for this request."""
+R = TypeVar("R", bound=Request)
 
 
-class Adapter(ABC):
+class Adapter(ABC, Generic[R]):
     """The protocol of one connection. By default, each message starts with its length in four bytes.
 
     A message is passed whole, with its length or head. Only its start is passed if it is larger than 16 MiB, or if the
@@ -70,8 +49,16 @@ class Adapter(ABC):
         """Like ``request_size``, for the other direction."""
         return Adapter.request_size(self, buffer)
 
+    def question(self, message: bytes) -> bytes:
+        """Return a request whose response the adapter needs in order to parse ``message``, if there is one.
+
+        It is sent on the client's connection, which has the right login, but only while faults are possible. Its id is
+        empty, and the client does not get the response.
+        """
+        return b""
+
     @abstractmethod
-    def parse(self, message: bytes) -> Request | None:
+    def parse(self, message: bytes) -> R | None:
         """Return the request, or None if its response, if any, cannot be mistaken for that of a later request."""
 
     def response_id(self, message: bytes) -> bytes | None:
@@ -79,21 +66,48 @@ class Adapter(ABC):
         return message[4:8]
 
     @abstractmethod
-    def outcome(self, request: Request, response: bytes) -> str:
-        """Return the name of the error in the server's response, or "" if the request succeeded."""
+    def outcome(self, request: R, response: bytes) -> Outcome:
+        """Return what the server's response says."""
 
     @abstractmethod
-    def no_op(self, request: Request) -> bytes:
+    def no_op(self, request: R) -> bytes:
         """Return a request without effect that has the same id. Its response marks the place for a fault."""
 
     @abstractmethod
-    def error(self, request: Request, name: str, response: bytes) -> bytes | None:
+    def error(self, request: R, name: str, response: bytes) -> bytes | None:
         """Return the error that replaces the server's response, or None to close the connection."""
 
-    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+    def end_session(self, session: str, request: R) -> tuple[bytes, bytes]:
         """Return a request that ends one of ``Request.sessions``, and its id. It is sent just before ``request``."""
         raise NotImplementedError
 
-    def can_fail(self, request: Request, name: str) -> bool:
+    def can_fail(self, request: R, name: str) -> bool:
         """Return whether the client can be given this error."""
         return True
+
+
+AnyAdapter = Adapter[Any]
+"""An adapter for a caller that only hands it the requests that it has parsed itself."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Protocol:
+    """What rules may say about a service, and how its connections are read."""
+
+    adapters: Callable[[], Callable[[], AnyAdapter]]
+    """Returns a factory of adapters. These share what they learn from the servers."""
+    operations: Collection[str]
+    further_operations: Pattern[str] | None = None
+    """The form of the operations that cannot be listed, such as those of a server's modules."""
+    errors: Collection[str]
+    selectors: Sequence[str]
+    selectors_of: Callable[[str], Sequence[str]]
+    """Returns the selectors that can match an operation."""
+    retriable: Mapping[str, str]
+    """By operation, an error after which a client should try again."""
+    permanent: Mapping[str, str]
+    """By operation, an error after which a client should not try again."""
+    refusals: Mapping[str, str] = field(default_factory=dict)
+    """By operation, the error of ``kinds.refusal``. Other operations are refused by closing the connection."""
+    expirable: Collection[str] = ()
+    """The operations at which the action ``expire`` has an effect."""

@@ -61,6 +61,12 @@ class Forwarder:
         if self._server is not None:
             self._server.resume_reading()
 
+    def abort(self) -> None:
+        """End both connections at once."""
+        for connection in (self._client, self._server):
+            if connection is not None:
+                connection.abort()
+
     def relay_eof(self) -> bool:
         """Let the server decide which responses a client still gets after it has shut down its sending side."""
         if self._server is not None:

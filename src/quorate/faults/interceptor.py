@@ -1,31 +1,29 @@
-"""Applies the rules to the requests of a connection, and logs them.
+"""Shows the requests of a connection to a director, and carries out its faults.
 
 An interceptor sits between a client's connection and its handler, which is a server or a forwarder to one. To keep
 pipelined responses in order, it replaces a request that must not be executed with a no-op, and injects the fault at the
 no-op's response.
 """
 
-import os
+import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorate.common.disk import File
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.faults import HELPER
-from quorate.faults.adapter import MALFORMED, Adapter, Request
-from quorate.faults.clients import Clients, Sender
-from quorate.faults.request_log import NO_RESPONSE, LogWriter
-from quorate.faults.rules import RequestRules, Rule, confirm, crash, refund
-from quorate.runtime.net.asyncio_environment import Interception
+from quorate.faults.adapter import MALFORMED, AnyAdapter
+from quorate.faults.clients import ProcessSessions, Sender, Sessions
+from quorate.faults.director import Director, Exchange
+from quorate.faults.framing import MESSAGE_MAX, Messages
+from quorate.faults.request import Outcome, Request
 from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
-_MESSAGE_MAX: Final = 16 << 20
-"""No rule applies to a larger request, which may also be something else, such as a four-letter word."""
 _WINDOW_TICK: Final = 20 * MILLISECOND
 _WINDOW_QUIET_TICKS: Final = 3
 """After a lost response, the connection is closed once it has been idle for so many ticks, and no write is pending."""
@@ -35,102 +33,58 @@ _LEAVE_TIMEOUT: Final = 60 * SECOND
 """The time for which the server's side of a killed client's connection may stay open, to end its sessions."""
 
 
-class Injector:
-    """The rules, the log and the clients of a process. It follows the supervisor's announcements."""
+class State(Enum):
+    """The state of a connection. Only ``WAITING`` leads back to an earlier one."""
 
-    def __init__(self, hook: Interception) -> None:
-        self._hook = hook
-        self.loop = hook.loop
-        self.rules = RequestRules()
-        self.clients = Clients(os.path.dirname(hook.state["log"]))
-        self.log = LogWriter(hook.state["log"])
-        hook.changed = self._update
-        self._update(hook.state)
-
-    def _update(self, state: Mapping[str, Any]) -> None:
-        self.rules.update([Rule(*fields) for fields in state["rules"]])
-
-    def intercept(self, ports: Iterable[int], adapter: Callable[[], Adapter]) -> None:
-        """Give each connection that is accepted on one of the ports an interceptor, with a new adapter."""
-        for port in ports:
-            self._hook.wrappers[port] = lambda handler: Interceptor(self, adapter(), handler)
+    CONNECTING = auto()
+    """The connection has been accepted, but its TLS handshake may still fail."""
+    OPEN = auto()
+    """Requests and responses pass."""
+    WAITING = auto()
+    """Further requests wait for ``proceed``. Responses pass."""
+    DRAINING = auto()
+    """A response was lost. The requests in flight are still executed, but the client gets nothing more."""
+    CLOSING = auto()
+    """A fault is ending the connection. Nothing passes."""
+    LEAVING = auto()
+    """The client was killed. The handler stays until the client's sessions have been ended."""
+    CLOSED = auto()
+    """The client and the handler are both gone."""
 
 
-@dataclass(slots=True)
-class _Exchange:
-    """A request that awaits its response."""
-
-    request: Request
-    number: int
-    """Its number in the log, or 0."""
-    rule: Rule | None = None
-    """The rule that acts at the response."""
-    fault: str = ""
-    """The action that has hit it."""
-    then: Callable[[], None] | None = None
-    """Called after the response to one of the interceptor's own requests."""
-
-
-class _Messages:
-    """Cuts one direction of a connection into messages."""
-
-    def __init__(self, size_of: Callable[[bytearray], int], adapter: Adapter) -> None:
-        self._size_of, self._adapter = size_of, adapter
-        self._size = 0
-        self.buffer = bytearray()
-        self.rest = 0
-        """The bytes that are still to come of a message whose start has been taken."""
-
-    def take(self, *, incomplete: bool = False) -> tuple[bytes, bool]:
-        """Remove the next message, and return it with True. Bytes that cannot be inspected come with False.
-
-        The result is empty if more bytes are needed. With ``incomplete``, the start of a message is enough.
-        """
-        buffer = self.buffer
-        if buffer and not (self._size or self.rest or self._adapter.opaque):
-            try:
-                self._size = self._size_of(buffer)
-            except MALFORMED:
-                self._adapter.opaque = True
-            self._adapter.opaque |= not self._size and len(buffer) > _MESSAGE_MAX
-        starts = not (self.rest or self._adapter.opaque)
-        if starts:
-            if not self._size or (len(buffer) < self._size <= _MESSAGE_MAX and not incomplete):
-                return b"", False
-            self.rest, self._size = self._size, 0
-        data = bytes(memoryview(buffer)[: self.rest or None])
-        del buffer[: len(data)]
-        self.rest = max(self.rest - len(data), 0)
-        return data, starts
+_FORWARDING: Final = (State.OPEN, State.DRAINING)
+_RESPONDING: Final = (State.OPEN, State.WAITING)
+_DISCONNECTED: Final = (State.CONNECTING, State.LEAVING, State.CLOSED)
 
 
 class Interceptor:
     """Sits between a connection and its handler, and implements both interfaces."""
 
-    def __init__(self, injector: Injector, adapter: Adapter, handler: Handler) -> None:
-        self.adapter = adapter
-        self._sender: Sender | None = None
-        self._injector, self._log, self._handler = injector, injector.log, handler
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        director: Director,
+        adapter: AnyAdapter,
+        handler: Handler,
+        sessions: ProcessSessions,
+    ) -> None:
+        self.loop, self.adapter = loop, adapter
+        self._director, self._handler, self._sessions = director, handler, sessions
         self._connection: Connection
-        self._open = False
-        self._leaving = False
-        """True while the handler outlives the connection of a killed client."""
-        self._requests = _Messages(adapter.request_size, adapter)
-        self._responses = _Messages(adapter.response_size, adapter)
-        self._pending: dict[bytes, deque[_Exchange]] = {}
+        self._sender: Sender
+        self._state = State.CONNECTING
+        self._requests = Messages(adapter.request_size, adapter)
+        self._responses = Messages(adapter.response_size, adapter)
+        self._pending: dict[bytes, deque[Exchange]] = {}
         self._passed = 0
         """The buffered bytes that the handler already has. Without rules, it need not wait for a whole request."""
-        self._waiting = False
-        """True while further requests wait for a rule."""
         self._pauses: set[str] = set()
         """The reasons for which nothing is read."""
         self._discarding = False
         """True if the current response is not sent."""
-        self._muted = False
-        """True if the client gets nothing more, because the connection is about to be closed."""
         self._idle_ticks = 0
         self._late: list[Callable[[], None]] | None = None
-        """The output that ``delay_response`` holds."""
+        """The output that a fault holds."""
         self._late_bytes = 0
         self._congested = False
         """True while the connection itself has paused writing."""
@@ -138,22 +92,23 @@ class Interceptor:
     # ---- Requests
 
     def received(self, data: bytes) -> None:
-        if self.adapter.opaque and not (self._waiting or self._requests.buffer):
+        forwarding = self._state in _FORWARDING
+        if self.adapter.opaque and forwarding and not self._requests.buffer:
             self._handler.received(data)
             return
         self._idle_ticks = 0
         self._requests.buffer += data
-        if self._waiting and len(self._requests.buffer) > _MESSAGE_MAX:
-            self._pause("rule")
+        if not forwarding and len(self._requests.buffer) > MESSAGE_MAX:
+            self.stop_reading()
         self._forward(b"")
 
     def _forward(self, first: bytes) -> None:
         """Give the handler ``first``, and then the buffered requests until one has to wait."""
         pieces, requests = [first] if first else [], self._requests
-        while requests.buffer and not self._waiting:
+        while requests.buffer and self._state in _FORWARDING:
             data, starts = requests.take()
             if not data:
-                if not self._injector.rules.active:
+                if not self._director.armed:
                     pieces.append(bytes(memoryview(requests.buffer)[self._passed :]))
                     self._passed = len(requests.buffer)
                 elif not self._passed:
@@ -161,102 +116,51 @@ class Interceptor:
                 break
             passed, self._passed = self._passed, max(self._passed - len(data), 0)
             if starts:
-                data = self._inspect(data, untouchable=bool(passed or requests.rest or self._muted))
+                data = self._inspect(data, can_fault=self._state is State.OPEN and not (passed or requests.rest))
             pieces.append(data[passed:])
-        self._log.flush()
+        self._director.flush()
         if data := b"".join(pieces):
             self._handler.received(data)
 
-    def _inspect(self, message: bytes, *, untouchable: bool) -> bytes:
-        """Log a request and apply the rules to it. Return what the handler gets now."""
-        request = None
-        with suppress(*MALFORMED):
-            request = self.adapter.parse(message)
+    def _inspect(self, message: bytes, *, can_fault: bool) -> bytes:
+        """Show a request to the director, and apply its fault. Return what the handler gets now."""
+        try:
+            if can_fault and self._director.armed and (question := self.adapter.question(message)):
+                self._postpone(message)
+                return question
+            request: Request | None = self.adapter.parse(message)
+        except MALFORMED:
+            return message
         if request is None:
             return message
-        exchange, rule = _Exchange(request, 0), None
+        exchange = Exchange(self.adapter.service, request, self._sender, can_fault)
         if request.operation:
             request.own |= request.client == HELPER
             if not request.own:
-                sender = self._sender = self._sender or Sender(self._injector.clients, self.adapter, self._connection)
-                sender.note(request)
-                exchange.number = self._log.arrived(
-                    self.adapter.service, sender.pid, request.client, request.operation, request.names, request.write
-                )
-            if self._injector.rules.active and not untouchable:
-                rule = self._injector.rules.fire(self.adapter.service, request, partial(self._can_hit, request))
-        if rule is not None:
-            message = self._apply(rule, exchange, message)
-        if request.has_response or exchange.rule is not None:
+                self._sender.note(request)
+            fault = self._director.arrived(exchange)
+            if fault is not None and can_fault:
+                message = fault.before(self, exchange, message)
+        if request.has_response or exchange.marked:
             self._pending.setdefault(request.id, deque()).append(exchange)
-        else:
-            self._log.update(exchange.number, "", exchange.fault)
+        elif request.operation:
+            exchange.can_fault = False
+            self._director.answered(exchange, Outcome(effect=request.write))
+            self._director.delivered(exchange, "")
         return message
 
-    def _can_hit(self, request: Request, rule: Rule) -> bool:
-        if rule.action in ("kill_client", "expire"):
-            if request.own or self._sender is None:
-                return False
-            return bool(self._sender.expirable(request)) if rule.action == "expire" else self._sender.may_kill(rule)
-        if rule.action == "delay_response":
-            return request.has_response
-        return not rule.error or self.adapter.can_fail(request, rule.error)
+    def _postpone(self, message: bytes) -> None:
+        """Inspect a request again after the response to the adapter's question."""
+        self._requests.put_back(message)
+        self.wait()
+        self.stop_reading()
+        self._expect_own(b"").then = self.proceed
 
-    def _apply(self, rule: Rule, exchange: _Exchange, message: bytes) -> bytes:
-        """Do what a rule does before its request is executed. Return what the handler gets now."""
-        request = exchange.request
-        # A fault after the commit may yet be refunded, and the next request must then be able to get it.
-        self._waiting = not rule.error
-        if rule.after_commit:
-            exchange.rule = rule
-            if request.has_response:
-                return message
-            if rule.action in ("drop_response", "error") and confirm(rule):
-                self._note(exchange, rule)
-            return message + self.adapter.no_op(request)
-        self._note(exchange, rule)
-        if rule.action == "crash":
-            crash()
-        if rule.action in ("error", "drop_request"):
-            exchange.rule = rule
-            return self.adapter.no_op(request)
-        self._pause("rule")
-        proceed = partial(self._proceed, message)
-        if rule.action == "expire":
-            assert self._sender is not None
-            then = self.close if self.adapter.closes_with_session else proceed
-            return self._end_sessions(self._sender.expire(request), then)
-        if rule.action == "delay":
-            self._injector.rules.delay(rule, proceed)
-        else:
-            self._disconnect(rule, request)
-        return b""
-
-    def _end_sessions(self, sessions: list[tuple[str, Request]], then: Callable[[], None]) -> bytes:
-        """Return the requests that end the sessions. ``then`` is called after their responses, which are discarded."""
-        messages = []
-        for session, request in sessions:
-            message, id_ = self.adapter.end_session(session, request)
-            exchange = _Exchange(Request("", {}, id_, has_response=False), 0)
-            self._pending.setdefault(id_, deque()).append(exchange)
-            messages.append(message)
-        exchange.then = then
-        return b"".join(messages)
-
-    def _note(self, exchange: _Exchange, rule: Rule) -> None:
-        exchange.fault = rule.action
-        self._log.update(exchange.number, NO_RESPONSE, rule.action)
-        self._log.flush()
-
-    def _proceed(self, first: bytes = b"") -> None:
-        """Let the requests that waited for a rule go on."""
-        if self._open:
-            self._waiting = False
-            self._resume("rule")
-            try:
-                self._forward(first)
-            except Exception as error:
-                cast(Stream, self._connection).failed(error)
+    def _expect_own(self, id_: bytes) -> Exchange:
+        """Await the response to a request that the client has not sent, in order to discard it."""
+        exchange = Exchange(self.adapter.service, Request("", {}, id_, has_response=False), self._sender)
+        self._pending.setdefault(id_, deque()).append(exchange)
+        return exchange
 
     # ---- Responses
 
@@ -289,7 +193,7 @@ class Interceptor:
                 pieces.append(data)
         self._send_all(pieces)
 
-    def _exchange_of(self, response: bytes) -> _Exchange | None:
+    def _exchange_of(self, response: bytes) -> Exchange | None:
         id_ = self.adapter.response_id(response)
         if id_ is None or id_ not in self._pending:
             return None
@@ -298,70 +202,46 @@ class Interceptor:
             del self._pending[id_]
         return exchanges.popleft()
 
-    def _settle(self, exchange: _Exchange, response: bytes, pieces: list[bytes]) -> None:
-        """Log a response, and do what a rule does at it. ``pieces`` is the output before it."""
-        request, rule, outcome = exchange.request, exchange.rule, ""
-        if request.has_response and (rule is None or rule.after_commit):
-            with suppress(*MALFORMED):
-                outcome = self.adapter.outcome(request, response)
-            if self._sender is not None and request.sessions and not exchange.fault:
-                self._sender.note(request)
-        if exchange.then is not None:
-            self._injector.loop.call_soon(exchange.then)
+    def _settle(self, exchange: Exchange, response: bytes, pieces: list[bytes]) -> None:
+        """Show a response to the director, and apply its fault. ``pieces`` is the output before it."""
+        request = exchange.request
         self._discarding = not request.has_response  # The client must not get the response to the no-op.
-        if rule is not None and not exchange.fault:
-            hit = False
-            if outcome and request.write:
-                refund(rule, "the server rejected the request")
-            elif self._muted:
-                refund(rule, "the response was lost anyway")
-            elif hit := confirm(rule):
-                self._note(exchange, rule)
-            if not rule.error and (not hit or rule.action == "delay_response"):
-                self._injector.loop.call_soon(self._proceed)
-        if rule is not None and exchange.fault:
-            self._send_all(pieces)
-            if rule.action == "delay_response":
-                if self._late is None:
-                    self._late = []
-                    self._injector.rules.delay(rule, self._release)
-            elif error := rule.error and self.adapter.error(request, rule.error, response):
-                self._discarding, outcome = True, rule.error
-                pieces.append(error)
-            else:
-                self._disconnect(rule, request)
-        if self._late is not None and not self._muted:
-            self._late.append(partial(self._log.update, exchange.number, outcome, exchange.fault))
-        elif not self._muted:
-            self._log.update(exchange.number, outcome, exchange.fault)
-
-    def _disconnect(self, rule: Rule, request: Request) -> None:
-        """End the connection in the rule's way, instead of responding."""
-        self._muted = True
-        if rule.action == "crash":
-            crash()
-        elif rule.action == "kill_client":
-            assert self._sender is not None
-            self._sender.kill(rule)
-            self._connection.abort()
-        elif rule.action == "drop_response":
-            self._injector.loop.call_soon(self._proceed)
-            self._drain_window(_WINDOW_TICKS_MAX)
+        if exchange.then is not None:
+            self.loop.call_soon(exchange.then)
+        if not request.operation:
+            return
+        exchange.can_fault = self._state in _RESPONDING
+        error, fault = "", exchange.refusal
+        if fault is None:
+            outcome = self._outcome(exchange, response)
+            error, fault = outcome.error, self._director.answered(exchange, outcome)
         else:
-            self._waiting = True
-            self.close()
+            self._director.abandoned(exchange)
+        if fault is not None and exchange.can_fault:
+            self._send_all(pieces)
+            fault.after(self, exchange, response)
+        was_replaced = self._discarding and request.has_response
+        if not was_replaced:
+            self._note_delivery(exchange, error)
 
-    def _drain_window(self, ticks_left: int) -> None:
-        """Close the connection once the requests that the client sends without a response have been executed.
+    def _outcome(self, exchange: Exchange, response: bytes) -> Outcome:
+        request = exchange.request
+        if request.has_response:
+            with suppress(*MALFORMED):
+                sessions = request.sessions
+                outcome = self.adapter.outcome(request, response)
+                if request.sessions != sessions and not request.own:
+                    self._sender.note(request)
+                return outcome
+        return Outcome(effect=request.write)
 
-        Closing it at once would leave it to chance how many of them the server has read.
-        """
-        writing = any(each.request.write for exchanges in self._pending.values() for each in exchanges)
-        self._idle_ticks = 0 if writing else self._idle_ticks + 1
-        if self._idle_ticks > _WINDOW_QUIET_TICKS or not ticks_left:
-            self.close()
-        elif self._open:
-            self._injector.loop.call_later(_WINDOW_TICK / SECOND, self._drain_window, ticks_left - 1)
+    def _note_delivery(self, exchange: Exchange, error: str) -> None:
+        if self._state not in _RESPONDING:
+            return
+        if self._late is None:
+            self._director.delivered(exchange, error)
+        else:
+            self._late.append(partial(self._director.delivered, exchange, error))
 
     def _send_all(self, pieces: list[bytes]) -> None:
         if data := b"".join(pieces):
@@ -369,8 +249,8 @@ class Interceptor:
             self._send(partial(self._connection.write, data), len(data))
 
     def _send(self, action: Callable[[], None], size: int) -> None:
-        self._log.flush()
-        if self._muted:
+        self._director.flush()
+        if self._state not in _RESPONDING:
             return
         if self._late is None:
             action()
@@ -380,19 +260,91 @@ class Interceptor:
             if self._late_bytes > WRITE_HIGH_WATER:
                 self._handler.writing_paused()
 
-    def _release(self) -> None:
+    # ---- The steps of faults
+
+    def wait(self) -> None:
+        """Keep further requests from the handler until ``proceed``."""
+        self._state = State.WAITING
+
+    def stop_reading(self) -> None:
+        """Read nothing until ``proceed``, not even the end of the connection."""
+        self._pause("fault")
+
+    def proceed(self, first: bytes = b"") -> None:
+        """Give the handler ``first``, and the requests that have waited."""
+        if self._state is State.WAITING:
+            self._state = State.OPEN
+        if self._state in _FORWARDING:
+            self._resume("fault")
+            try:
+                self._forward(first)
+            except Exception as error:
+                cast(Stream, self._connection).failed(error)
+
+    def mark(self, exchange: Exchange) -> bytes:
+        """Return a no-op, whose response marks the place of the request's among the other responses."""
+        exchange.marked = True
+        return self.adapter.no_op(exchange.request)
+
+    def end_sessions(self, sessions: Sessions, then: Callable[[], None]) -> bytes:
+        """Return the requests that end the sessions. ``then`` is called after their responses, which are discarded."""
+        messages = []
+        for session, request in sessions.items():
+            message, id_ = self.adapter.end_session(session, request)
+            last = self._expect_own(id_)
+            messages.append(message)
+        last.then = then
+        return b"".join(messages)
+
+    def replace_response(self, exchange: Exchange, error: str, response: bytes) -> None:
+        """Send a response with the named error instead of the current one."""
+        self._discarding = True
+        self._note_delivery(exchange, error)
+        self._send_all([response])
+
+    def hold_output(self) -> bool:
+        """Hold the current response and the later ones until ``release_output``. Return False if they already are."""
+        if self._late is not None:
+            return False
+        self._late = []
+        return True
+
+    def release_output(self) -> None:
         paused = self._late_bytes > WRITE_HIGH_WATER
         late, self._late, self._late_bytes = self._late or [], None, 0
         for action in late:
             action()
-            self._log.flush()
-        if paused and self._open and not self._congested:
+            self._director.flush()
+        if paused and self._state not in _DISCONNECTED and not self._congested:
             self._handler.writing_resumed()
+
+    def silence(self) -> None:
+        """Let nothing more pass in either direction."""
+        self._state = State.CLOSING
+
+    def drain(self) -> None:
+        """Send nothing more, and close once the requests that the client sends without a response have been executed.
+
+        Closing at once would leave it to chance how many of them the server has read.
+        """
+        self._state = State.DRAINING
+        self._drain_window(_WINDOW_TICKS_MAX)
+
+    def _drain_window(self, ticks_left: int) -> None:
+        if self._state is not State.DRAINING:
+            return
+        writing = any(each.request.write for exchanges in self._pending.values() for each in exchanges)
+        self._idle_ticks = 0 if writing else self._idle_ticks + 1
+        if self._idle_ticks > _WINDOW_QUIET_TICKS or not ticks_left:
+            self.close()
+        else:
+            self.loop.call_later(_WINDOW_TICK / SECOND, self._drain_window, ticks_left - 1)
 
     # ---- The rest of the Handler interface
 
     def connected(self, connection: Connection) -> None:
-        self._connection, self._open = connection, True
+        self._connection, self._state = connection, State.OPEN
+        self._sender = Sender(self.adapter, connection, self._sessions)
         self._handler.connected(self)
 
     def writing_paused(self) -> None:
@@ -404,29 +356,33 @@ class Interceptor:
         self._handler.writing_resumed()
 
     def relay_eof(self) -> bool:
-        """Decline while a rule is at work, or a rule has killed the client. Both need ``closed`` at once."""
-        killed = self._sender is not None and self._sender.abandoned()
-        return not (killed or self._waiting or self._muted) and self._late is None and relay_eof(self._handler)
+        """Decline while a fault is at work, or the client was killed. Both need ``closed`` at once."""
+        undisturbed = self._state is State.OPEN and self._late is None
+        return undisturbed and not self._has_orphaned_sessions() and relay_eof(self._handler)
+
+    def _has_orphaned_sessions(self) -> bool:
+        return bool(self._sender.attached_sessions) and self._director.was_killed(self._sender)
 
     def closed(self, reason: str) -> None:
-        self._open, self._muted, self._late = False, True, None
+        was_connected = self._state is not State.CONNECTING
+        self._state, self._late = State.CLOSED, None
         for exchanges in self._pending.values():
             for exchange in exchanges:
-                if exchange.rule is not None and not exchange.fault:
-                    refund(exchange.rule, "the connection was closed first")
+                if exchange.request.operation:
+                    self._director.abandoned(exchange)
         self._pending.clear()
         # No request can follow one of which the handler has only a part.
-        sessions = [] if self._sender is None or self._passed or self._requests.rest else self._sender.abandoned()
-        if not sessions:
+        can_send = was_connected and not (self._passed or self._requests.rest)
+        if not (can_send and self._has_orphaned_sessions()):
             self._handler.closed(reason)
             return
-        self._leaving = True
-        self._injector.loop.call_later(_LEAVE_TIMEOUT / SECOND, self._left)
-        self._handler.received(self._end_sessions(sessions, self._left))
+        self._state = State.LEAVING
+        self.loop.call_later(_LEAVE_TIMEOUT / SECOND, self._left)
+        self._handler.received(self.end_sessions(self._sender.attached_sessions, self._left))
 
     def _left(self) -> None:
-        if self._leaving:
-            self._leaving = False
+        if self._state is State.LEAVING:
+            self._state = State.CLOSED
             self._handler.closed("the client was killed")
 
     # ---- The rest of the Connection interface
@@ -448,15 +404,16 @@ class Interceptor:
         self._responses.buffer.clear()
         if self._late is not None:
             self._late.append(self._connection.close)
-        elif self._open:
+        elif self._state not in _DISCONNECTED:
             self._connection.close()
         else:
-            self._injector.loop.call_soon(self._left)
+            self.loop.call_soon(self._left)
 
     def abort(self) -> None:
-        if self._leaving:
-            self._injector.loop.call_soon(self._left)
-        self._connection.abort()
+        if self._state is State.LEAVING:
+            self.loop.call_soon(self._left)
+        elif self._state not in _DISCONNECTED:
+            self._connection.abort()
 
     def _pause(self, reason: str) -> None:
         self._pauses.add(reason)

@@ -1,4 +1,4 @@
-"""The proxy process, which gives a server that is not Quorate's the same faults per request as a member.
+"""The proxy, which gives a server that is not Quorate's the same faults per request as a member.
 
 The supervisor runs it as ``python -m quorate.faults.proxy SERVICE PORT ADDRESS…``. It listens on loopback, and connects
 only to these addresses and to those that their servers announce. It sends requests of its own only for a rule: one
@@ -9,15 +9,20 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from importlib import import_module
 from typing import Final
+from weakref import WeakSet
 
 from quorate.common.address import join_host_port, split_host_port
-from quorate.common.environment import Handler
+from quorate.common.environment import Handler, Listener
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
+from quorate.faults import SERVICES, protocols
+from quorate.faults.adapter import AnyAdapter
+from quorate.faults.clients import ProcessSessions
+from quorate.faults.director import Director
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
-from quorate.faults.interceptor import Injector, Interceptor
+from quorate.faults.injector import Injector
+from quorate.faults.interceptor import Interceptor
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import PROXY
@@ -27,26 +32,20 @@ log = logging.getLogger("quorate.faults.proxy")
 _HOST: Final = "127.0.0.1"
 _CONNECT_TIMEOUT: Final = 5 * SECOND
 _ROUTES_MAX: Final = 256
-_ADAPTERS: Final = {
-    "kafka": "KafkaAdapter",
-    "zookeeper": "ZooKeeperAdapter",
-    "consul": "ConsulAdapter",
-    "redis": "RedisAdapter",
-}
-"""The class in each module of ``protocols``. A proxy imports only the protocols that it relays."""
 
 
-class _Proxy:
-    """The listeners of the process: one for the given servers, and one for each server that they announce."""
+class Proxy:
+    """One listener for the given servers of each service, and one for each server that they announce."""
 
-    def __init__(self, env: AsyncioEnvironment) -> None:
-        self._env = env
-        assert env.interception is not None
-        self._injector = Injector(env.interception)
-        self._topics: dict[object, str] = {}
+    def __init__(self, env: AsyncioEnvironment, director: Director) -> None:
+        self._env, self._director = env, director
+        self._adapters: dict[str, Callable[[], AnyAdapter]] = {}
+        self._sessions: ProcessSessions = {}
         self._routes: dict[Address, Address] = {}
+        self._listeners: list[Listener] = []
+        self._forwarders: WeakSet[Forwarder] = WeakSet()
 
-    def listen(self, service: str, port: int, servers: list[Address]) -> Address:
+    def listen(self, service: str, servers: Sequence[Address], port: int = 0) -> Address:
         """Relay the connections to ``port`` to the first of ``servers`` that accepts them."""
         make: Callable[[], Rewriter] = Rewriter
         if service == "kafka":
@@ -58,23 +57,34 @@ class _Proxy:
 
             make = partial(SentinelRewriter, self._route)
         connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
+        if service in SERVICES and service not in self._adapters:
+            self._adapters[service] = protocols.load(service).adapters()
 
         def accept() -> Handler:
             forwarder = Forwarder(connectors, make())
-            if service not in _ADAPTERS:
+            self._forwarders.add(forwarder)
+            if service not in self._adapters:
                 return forwarder
-            adapter = getattr(import_module(f"quorate.faults.protocols.{service}"), _ADAPTERS[service])
-            return Interceptor(self._injector, adapter(self._topics) if service == "kafka" else adapter(), forwarder)
+            return Interceptor(self._env.loop, self._director, self._adapters[service](), forwarder, self._sessions)
 
-        address = self._env.listen(_HOST, port, accept).address
+        listener = self._env.listen(_HOST, port, accept)
+        self._listeners.append(listener)
+        address = listener.address
         log.info("%s:%d leads to %s at %s", *address, service, ", ".join(join_host_port(*one) for one in servers))
         return address
+
+    def close(self) -> None:
+        """Stop listening, and end all connections."""
+        while self._listeners:
+            self._listeners.pop().close()
+        for forwarder in list(self._forwarders):
+            forwarder.abort()
 
     def _route(self, service: str, host: str, port: int) -> Address:
         if (host, port) not in self._routes:
             if len(self._routes) >= _ROUTES_MAX:
                 raise RemoteProtocolError(f"{service} has announced more than {_ROUTES_MAX} servers")
-            self._routes[host, port] = self.listen(service, 0, [(host, port)])
+            self._routes[host, port] = self.listen(service, [(host, port)])
         return self._routes[host, port]
 
 
@@ -84,7 +94,9 @@ def main(arguments: Sequence[str]) -> int:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
-        _Proxy(env).listen(service, int(port), [split_host_port(address) for address in addresses])
+        assert env.interception is not None
+        servers = [split_host_port(address) for address in addresses]
+        Proxy(env, Injector(env.interception)).listen(service, servers, int(port))
         env.report_role(PROXY)
         return lambda stopped: stopped()
 

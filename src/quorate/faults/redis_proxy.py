@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.common.environment import Handler
 from quorate.faults.forwarder import Forwarder
-from quorate.faults.interceptor import Injector, Interceptor
+from quorate.faults.injector import Injector
 from quorate.faults.protocols.redis import RedisAdapter
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -33,7 +33,7 @@ def main(port: str, host: str, folder: str, path: str, *tls: str) -> int:
 
         def accept() -> Handler:
             forwarder = Forwarder([partial(env.connect_locally, path)])
-            return forwarder if injector is None else Interceptor(injector, RedisAdapter(), forwarder)
+            return forwarder if injector is None else injector.wrap(RedisAdapter(), forwarder)
 
         context = None
         if tls:

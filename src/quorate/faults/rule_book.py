@@ -3,13 +3,14 @@
 import json
 import os
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from difflib import get_close_matches
-from importlib import import_module
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES, processes
+from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES, processes, protocols
+from quorate.faults.adapter import Protocol
+from quorate.faults.kinds import KINDS, Crash, Delay, Expire, Fault
 from quorate.faults.rules import Rule
 
 _BYTES_MAX: Final = 32 << 10
@@ -17,14 +18,6 @@ _BYTES_MAX: Final = 32 << 10
 _NUMBER_MAX: Final = 3_600_000
 _PID_MAX: Final = 1 << 31
 _LISTED_MAX: Final = 20
-_ACTIONS_OF: Final = {
-    "error": ("error",),
-    "ms": ("delay", "delay_response"),
-    "after_commit": ("error", "crash", "kill_client"),
-    "ancestor": ("kill_client",),
-}
-"""The fields that only some actions have."""
-_AFTER_COMMIT: Final = ("drop_response", "delay_response")
 
 
 class RuleBook:
@@ -54,52 +47,34 @@ class RuleBook:
         if fields.get("service") == "postgres":
             raise UsageError("postgres has no faults per request; kill, stop or pause the member postgres/1 instead")
         service = _choice("service", fields.get("service"), self._services)
-        protocol = import_module(f"quorate.faults.protocols.{service}")
-        action = _choice("action", fields.get("action"), ACTIONS)
-        if action == "crash" and service in self._upstream:
+        protocol = protocols.load(service)
+        kind = KINDS[_choice("action", fields.get("action"), ACTIONS)]
+        if kind is Crash and service in self._upstream:
             raise UsageError(f"the action crash is not for {service}, whose servers are upstream")
-        for name, actions in _ACTIONS_OF.items():
-            if fields.get(name) and action not in actions:
-                late = (name, action) == ("after_commit", "delay")
-                hint = "; for a late response, use delay_response" if late else ""
-                raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {action}{hint}")
-        operation = str(fields.get("operation")).upper()
-        if not (service == "redis" and protocol.MODULE_COMMAND.fullmatch(operation)):
-            operation = _choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values()))
-        if action == "expire":
-            if not protocol.EXPIRABLE:
+        _check_options(kind, fields)
+        operation = _operation(protocol, fields.get("operation"))
+        if kind is Expire:
+            if not protocol.expirable:
                 raise UsageError(f"the action expire is not for {service}, whose clients have no sessions to expire")
-            _choice("operation for the action expire", operation, list(protocol.EXPIRABLE))
-        usual = [errors[operation] for errors in (protocol.RETRIABLE, protocol.PERMANENT) if operation in errors]
-        if action == "error" and "error" not in fields and usual:
-            raise UsageError(f"the rule's error is missing, expected for example {' or '.join(usual)}")
+            _choice("operation for the action expire", operation, protocol.expirable)
         rule = Rule(
             id=self._last_id + 1,
             service=service,
-            action=action,
+            action=kind.action,
             operation=operation,
-            patterns={
-                _choice(f"selector for {service}", name, protocol.SELECTORS): str(fields[name])
-                for name in SELECTORS
-                if name in fields
-            },
+            patterns=_patterns(service, protocol, operation, fields),
             skip=_number("skip", fields.get("skip", 0), 0),
             times=_number("times", fields.get("times", 1), 0),
-            error=_choice("error", fields.get("error"), list(protocol.ERRORS)) if action == "error" else "",
-            ms=_number("ms", fields.get("ms"), 1) if action in _ACTIONS_OF["ms"] else 0,
-            after_commit=_flag("after_commit", fields) or action in _AFTER_COMMIT,
+            error=_error(protocol, operation, fields) if "error" in kind.options else "",
+            ms=_number("ms", fields.get("ms"), 1) if "ms" in kind.options else 0,
+            after_commit=_flag("after_commit", fields) or kind.always_after,
             counter=os.path.join(self._folder, f"rule-{self._last_id + 1}"),
             application=_flag("application", fields),
         )
-        if action == "kill_client":
+        if "ancestor" in kind.options:
             ancestor = _number("ancestor", fields["ancestor"], 1, _PID_MAX) if "ancestor" in fields else ancestor
             processes.check_ancestor(ancestor, self._owner)
             rule = rule._replace(ancestor=ancestor, owner=self._owner)
-        usable = protocol.selectors_of(operation) if hasattr(protocol, "selectors_of") else protocol.SELECTORS
-        for name in rule.patterns:
-            if name not in usable:
-                others = f"its selectors are {', '.join(usable)}" if usable else "it has no selectors"
-                raise UsageError(f"the rule could never fire, because {operation} names no {name}; {others}")
         if len(json.dumps([*self._rules.values(), rule])) > _BYTES_MAX:
             raise UsageError(f"the rules would have more than {_BYTES_MAX} bytes; remove some")
         try:
@@ -126,7 +101,7 @@ class RuleBook:
         matches = _value(rule.counter)
         words = [rule.action, rule.error, rule.operation, *(f"{name}={text}" for name, text in rule.patterns.items())]
         words += [f"{name}={value}" for name, value in (("ms", rule.ms), ("skip", rule.skip)) if value]
-        words += [f"times={rule.times}", "after_commit" * (rule.after_commit and rule.action not in _AFTER_COMMIT)]
+        words += [f"times={rule.times}", "after_commit" * (rule.after_commit and not KINDS[rule.action].always_after)]
         return {
             "id": rule.id,
             "service": rule.service,
@@ -162,11 +137,46 @@ class RuleBook:
         return removed
 
 
+def _check_options(kind: type[Fault], fields: Mapping[str, Any]) -> None:
+    """Raise UsageError if a field belongs only to other kinds of fault."""
+    for name, value in fields.items():
+        actions = [other.action for other in KINDS.values() if name in other.options]
+        if value and actions and name not in kind.options:
+            hint = "; for a late response, use delay_response" if kind is Delay and name == "after_commit" else ""
+            raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {kind.action}{hint}")
+
+
+def _operation(protocol: Protocol, value: object) -> str:
+    name = str(value).upper()
+    if protocol.further_operations and protocol.further_operations.fullmatch(name):
+        return name
+    return _choice("operation", value, protocol.operations)
+
+
+def _error(protocol: Protocol, operation: str, fields: Mapping[str, Any]) -> str:
+    usual = [errors[operation] for errors in (protocol.retriable, protocol.permanent) if operation in errors]
+    if "error" not in fields and usual:
+        raise UsageError(f"the rule's error is missing, expected for example {' or '.join(usual)}")
+    return _choice("error", fields.get("error"), protocol.errors)
+
+
+def _patterns(service: str, protocol: Protocol, operation: str, fields: Mapping[str, Any]) -> dict[str, str]:
+    """Return the patterns by selector. Raises UsageError if one could never match."""
+    patterns = {name: str(fields[name]) for name in SELECTORS if name in fields}
+    usable = protocol.selectors_of(operation)
+    for name in patterns:
+        _choice(f"selector for {service}", name, protocol.selectors)
+        if name not in usable:
+            others = f"its selectors are {', '.join(usable)}" if usable else "it has no selectors"
+            raise UsageError(f"the rule could never fire, because {operation} names no {name}; {others}")
+    return patterns
+
+
 def _value(counter: str) -> int:
     return os.path.getsize(counter) if os.path.exists(counter) else 0
 
 
-def _choice(what: str, value: object, choices: Sequence[str]) -> str:
+def _choice(what: str, value: object, choices: Iterable[str]) -> str:
     """Return the choice that equals ``value`` except for case, hyphens and underscores. Raises UsageError."""
 
     def folded(text: str) -> str:

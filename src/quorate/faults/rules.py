@@ -8,13 +8,12 @@ file counts the faults in the same way, because a fault after the commit happens
 import asyncio
 import logging
 import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from quorate.faults.adapter import Request
+from quorate.faults.request import Request
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +44,9 @@ class Rule(NamedTuple):
     """Whether the requests of Quorate's own helpers are ignored."""
 
     def selects(self, service: str, request: Request) -> bool:
-        if (self.service, self.operation) != (service, request.operation) or (self.application and request.own):
+        if self.service != service or (self.application and request.own):
+            return False
+        if self.operation != request.operation and self.operation not in request.also:
             return False
         patterns, names = self.patterns, {**request.names, "client": [request.client]}
         if "topic" in patterns and "partition" in patterns:
@@ -79,7 +80,7 @@ class RequestRules:
 
     def _release(self, release: Callable[[], None]) -> None:
         self._delays.pop(release)[1].cancel()
-        asyncio.get_running_loop().call_soon(release)
+        release()
 
     def fire(self, service: str, request: Request, can_hit: Callable[[Rule], bool]) -> Rule | None:
         """Count a request, and return the oldest rule that applies to it. Later rules do not count it.
@@ -119,8 +120,3 @@ def refund(rule: Rule, reason: str) -> None:
     with suppress(FileNotFoundError):
         matches = os.path.getsize(rule.counter)
         os.truncate(rule.counter, min(matches, rule.skip + (rule.times or matches)) - 1)
-
-
-def crash() -> None:
-    """Kill this process."""
-    os.kill(os.getpid(), signal.SIGKILL)

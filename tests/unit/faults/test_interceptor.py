@@ -11,10 +11,10 @@ from tests.support.zookeeper_wire import create_body
 
 from quorate.common.environment import BaseHandler, Connection
 from quorate.errors import UsageError
-from quorate.faults import request_log
-from quorate.faults.adapter import Request
-from quorate.faults.interceptor import Injector, Interceptor
-from quorate.faults.protocols import consul, kafka, kv, zookeeper
+from quorate.faults import ACTIONS, SERVICES, protocols, request_log
+from quorate.faults.injector import Injector
+from quorate.faults.kinds import KINDS
+from quorate.faults.protocols import consul, kafka, zookeeper
 from quorate.faults.request_log import LoggedRequest, LogWriter
 from quorate.faults.rule_book import RuleBook
 from quorate.kafka.protocol import Api, encode_request, encode_response
@@ -52,7 +52,7 @@ class Ends(BaseHandler):
         if rule:
             book.add({"service": "zookeeper", "operation": "create", **rule})
         self.hook.state = {"rules": book.active("zookeeper"), "log": request_log.path_of(self._folder, "zookeeper/1")}
-        self.interceptor = Interceptor(Injector(self.hook), zookeeper.ZooKeeperAdapter(), self)
+        self.interceptor = Injector(self.hook).wrap(zookeeper.ZooKeeperAdapter(), self)
         self.interceptor.connected(cast(Connection, self))
 
     def received(self, data: bytes) -> None:
@@ -164,7 +164,7 @@ def test_a_logged_request_is_one_printable_line() -> None:
 
 
 def test_topic_ids_are_learned_from_metadata_and_partitions_stay_with_their_topics(tmp_path: Path) -> None:
-    def parse(api: Api, version: int, **fields: object) -> Request:
+    def parse(api: Api, version: int, **fields: object) -> kafka.KafkaRequest:
         request = kafka.KafkaAdapter(topics).parse(encode_request(api, version, 1, "shop", fields))
         assert request is not None
         return request
@@ -177,7 +177,7 @@ def test_topic_ids_are_learned_from_metadata_and_partitions_stay_with_their_topi
     topics: dict[object, str] = {}
     rows = [{"name": name, "topic_id": name.encode() * 16} for name in "ab"]
     metadata = parse(Api.METADATA, 12)
-    kafka.KafkaAdapter(topics).outcome(metadata, encode_response(metadata.detail[0], {"topics": rows}))
+    kafka.KafkaAdapter(topics).outcome(metadata, encode_response(metadata.header, {"topics": rows}))
     wanted = [{"topic_id": row["topic_id"], "partitions": [{"partition": at}]} for at, row in enumerate(rows)]
     fetch = parse(Api.FETCH, 13, topics=wanted)
     assert fetch.names == {"topic": ["a", "b"], "partition": ["0", "1"]}
@@ -185,10 +185,14 @@ def test_topic_ids_are_learned_from_metadata_and_partitions_stay_with_their_topi
     assert [selects(client="sh*"), selects(client="other")] == [True, False]
 
 
-@pytest.mark.parametrize("protocol", [kafka, zookeeper, kv])
-def test_the_search_may_use_each_listed_error(tmp_path: Path, protocol: Any) -> None:
-    service = protocol.__name__.rpartition(".")[2]
-    for operation, error in [*protocol.RETRIABLE.items(), *protocol.PERMANENT.items()]:
+def test_each_action_has_its_class() -> None:
+    assert tuple(KINDS) == ACTIONS
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_the_search_may_use_each_listed_error(tmp_path: Path, service: str) -> None:
+    protocol = protocols.load(service)
+    for operation, error in [*protocol.retriable.items(), *protocol.permanent.items(), *protocol.refusals.items()]:
         fields = {"service": service, "action": "error", "operation": operation, "error": error}
         RuleBook(str(tmp_path), [service]).add(fields)
 

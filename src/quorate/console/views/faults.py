@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
-from importlib import import_module
 from itertools import pairwise
 from typing import Final, NamedTuple, TypeVar
 
@@ -19,7 +18,7 @@ from quorate.console.views import Context
 from quorate.console.writer import Writer
 from quorate.console.writer_targets import TARGETS, Target
 from quorate.errors import UsageError
-from quorate.faults import ACTIONS, FIELDS, SERVICES
+from quorate.faults import ACTIONS, FIELDS, SERVICES, protocols
 from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
 
@@ -165,7 +164,7 @@ async def faults(sources: Sources, query: Query) -> Context:
         "service": service,
         "members": members,
         "partitioned": any(member.cut or member.lost for member in everyone),
-        "selectors": import_module(f"quorate.faults.protocols.{service}").SELECTORS if service in SERVICES else (),
+        "selectors": protocols.load(service).selectors if service in SERVICES else (),
         "actions": ACTIONS,
         "rules": [rule for rule in rules if rule["service"] == service],
         "window": window,

@@ -1,13 +1,21 @@
-"""One module for each service. Besides its ``faults.adapter.Adapter``, each has the following constants.
+"""One module for each service, with its ``adapter.Adapter`` and its ``adapter.Protocol``."""
 
-OPERATIONS
-    A mapping whose values are the operations that rules may name.
-ERRORS, SELECTORS
-    The errors and the selectors that rules may name.
-RETRIABLE, PERMANENT
-    By operation, an error after which a client should try again, and one after which it should not.
-EXPIRABLE
-    The operations at which the action ``expire`` has an effect.
+from quorate.faults.adapter import Protocol
 
-If some operations lack some selectors, the function ``selectors_of(operation)`` returns those that one has.
-"""
+
+def load(service: str) -> Protocol:
+    """Return the protocol of one of ``faults.SERVICES``. A process imports only the protocols that it uses."""
+    match service:
+        case "kafka":
+            from quorate.faults.protocols.kafka import PROTOCOL
+        case "zookeeper":
+            from quorate.faults.protocols.zookeeper import PROTOCOL
+        case "consul":
+            from quorate.faults.protocols.consul import PROTOCOL
+        case "kv":
+            from quorate.faults.protocols.kv import PROTOCOL
+        case "redis":
+            from quorate.faults.protocols.redis import PROTOCOL
+        case _:
+            raise KeyError(service)
+    return PROTOCOL

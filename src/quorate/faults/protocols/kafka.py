@@ -2,10 +2,13 @@
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.faults.adapter import Adapter, Request
+from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.request import Outcome, Request
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.network.network_client import SASL_CORRELATION_ID
@@ -13,6 +16,7 @@ from quorate.kafka.protocol import (
     Api,
     ErrorCode,
     Message,
+    RequestHeader,
     decode_request,
     decode_response,
     encode_response,
@@ -52,6 +56,8 @@ _SELECTOR_OF: Final = {
 }
 _OWN_CORRELATION_ID: Final = -2
 _WRITE_APIS: Final = frozenset(api for api, name in OPERATIONS.items() if _WRITES.fullmatch(name))
+_PREPARATIONS: Final = (Api.INIT_PRODUCER_ID, Api.ADD_PARTITIONS_TO_TXN, Api.ADD_OFFSETS_TO_TXN)
+"""The writes that no other client sees."""
 _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 
 
@@ -74,8 +80,18 @@ def selectors_of(operation: str) -> list[str]:
     return [selector for selector in SELECTORS if selector in found or selector == "client"]
 
 
-class KafkaAdapter(Adapter):
-    """One connection to a broker. ``Request.detail`` is the header, the decoded body, the frame and the body's offset.
+@dataclass(slots=True, kw_only=True)
+class KafkaRequest(Request):
+    """A request, with what is needed to read its response or to make one."""
+
+    header: RequestHeader
+    fields: Message
+    frame: bytes
+    body_offset: int
+
+
+class KafkaAdapter(Adapter[KafkaRequest]):
+    """One connection to a broker.
 
     Args:
         topics: The names of topic ids. The adapters of a process share it, and fill it from Metadata responses.
@@ -86,8 +102,10 @@ class KafkaAdapter(Adapter):
 
     def __init__(self, topics: dict[object, str], image: MetadataImage | None = None) -> None:
         self._topics, self._image = topics, image
+        self._committed: list[Message] = []
+        """The offsets of the last commit. An idle Java consumer commits the same ones again and again."""
 
-    def parse(self, message: bytes) -> Request | None:
+    def parse(self, message: bytes) -> KafkaRequest | None:
         frame = message[4:]
         header, body = read_header(frame)
         client = header.client_id or ""
@@ -99,7 +117,7 @@ class KafkaAdapter(Adapter):
         partitions: list[tuple[str, str]] = []
         self._collect(fields, "", "", names, partitions)
         names["partition"] = {partition: None for _, partition in partitions}
-        return Request(
+        return KafkaRequest(
             OPERATIONS[header.api],
             {selector: list(found) for selector, found in names.items()},
             message[8:12],
@@ -109,7 +127,11 @@ class KafkaAdapter(Adapter):
             has_response=fields.get("acks") != 0,
             partitions=partitions,
             sessions=_memberships(fields, fields),
-            detail=(header, fields, frame, body),
+            blocking=header.api is Api.FETCH,
+            header=header,
+            fields=fields,
+            frame=frame,
+            body_offset=body,
         )
 
     def _collect(
@@ -134,36 +156,43 @@ class KafkaAdapter(Adapter):
             return self._image.topic_ids[topic_id].name
         return self._topics.get(topic_id, "")
 
-    def outcome(self, request: Request, response: bytes) -> str:
-        header = request.detail[0]
+    def outcome(self, request: KafkaRequest, response: bytes) -> Outcome:
+        header = request.header
         fields = decode_response(header.api, header.version, response[4:])[1]
         if header.api is Api.METADATA and header.version >= 10 and self._image is None:
             self._topics.update((row["topic_id"], row["name"]) for row in fields["topics"] if not row["error_code"])
         if header.api in (Api.JOIN_GROUP, Api.CONSUMER_GROUP_HEARTBEAT):
-            request.sessions = _memberships(request.detail[1], fields)
-        code = _first_error(fields)
-        return _ERROR_NAMES.get(code, str(code)) if code else ""
+            request.sessions = _memberships(request.fields, fields)
+        if code := _first_error(fields):
+            return Outcome(_ERROR_NAMES.get(code, str(code)))
+        if header.api is Api.FETCH:
+            found = any(row["records"] for topic in fields["responses"] for row in topic["partitions"])
+            return Outcome(shape="records" if found else "empty")
+        if header.api is Api.OFFSET_COMMIT:
+            earlier, self._committed = self._committed, request.fields["topics"]
+            return Outcome(effect=self._committed != earlier)
+        return Outcome(effect=request.write and header.api not in _PREPARATIONS)
 
-    def no_op(self, request: Request) -> bytes:
-        header = request.detail[0]
+    def no_op(self, request: KafkaRequest) -> bytes:
+        header = request.header
         return encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
 
-    def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
+    def end_session(self, session: str, request: KafkaRequest) -> tuple[bytes, bytes]:
         """Since Kafka 4.0, LeaveGroup also removes a member that uses the protocol of KIP-848."""
         group, _, member = session.rpartition("\0")
         fields = {"group_id": group, "member_id": member}
         message = encode_request(Api.LEAVE_GROUP, 1, _OWN_CORRELATION_ID, request.client, fields)
         return message, message[8:12]
 
-    def error(self, request: Request, name: str, response: bytes) -> bytes | None:
-        header, fields, frame, body = request.detail
+    def error(self, request: KafkaRequest, name: str, response: bytes) -> bytes | None:
+        header, fields = request.header, request.fields
         if header.api is Api.FETCH and "FETCH_SESSION" not in name:
             failed = _fetch_error(fields, ErrorCode[name]) if fields["topics"] else None
         else:
-            failed = error_response(header, frame, body, ErrorCode[name])
+            failed = error_response(header, request.frame, request.body_offset, ErrorCode[name])
         return None if failed is None else encode_response(header, failed)
 
-    def can_fail(self, request: Request, name: str) -> bool:
+    def can_fail(self, request: KafkaRequest, name: str) -> bool:
         # A broker reports an error for acks=0 by closing the connection.
         return not request.has_response or self.error(request, name, b"") is not None
 
@@ -197,3 +226,16 @@ def _fetch_error(request: Message, code: ErrorCode) -> Message:
         for topic in request["topics"]
     ]
     return {"session_id": request["session_id"], "responses": responses}
+
+
+PROTOCOL: Final = Protocol(
+    adapters=lambda: partial(KafkaAdapter, {}),
+    operations=OPERATIONS.values(),
+    errors=ERRORS,
+    selectors=SELECTORS,
+    selectors_of=selectors_of,
+    retriable=RETRIABLE,
+    permanent=PERMANENT,
+    refusals=PERMANENT,
+    expirable=EXPIRABLE,
+)

@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from quorate.faults.adapter import Adapter, Request
+from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.request import Outcome, Request
 from quorate.kv.protocol import commands, wire
 
 OPERATIONS: Final = {
@@ -28,7 +29,6 @@ ERRORS: Final = {
 SELECTORS: Final = ("key", "client")
 RETRIABLE: Final = dict.fromkeys(OPERATIONS.values(), "BUSY")
 PERMANENT: Final = dict.fromkeys(("get", "list", "write", "prepare", "grant_lease"), "REFUSED")
-EXPIRABLE: Final = ()
 
 _ERROR_NAMES: Final = {wire.COMPACTED: "COMPACTED", **{status: name for name, (status, _) in ERRORS.items()}}
 _FORWARDER: Final = bytes((0, 0, 0, 0, wire.HELLO))
@@ -39,7 +39,7 @@ def selectors_of(operation: str) -> tuple[str, ...]:
     return SELECTORS if operation in ("get", "list", "watch", "write", "prepare") else ("client",)
 
 
-class KvAdapter(Adapter):
+class KvAdapter(Adapter[Request]):
     """One connection to the store."""
 
     service = "kv"
@@ -60,11 +60,20 @@ class KvAdapter(Adapter):
         if (op, kind) not in OPERATIONS:
             return None
         names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
-        return Request(OPERATIONS[op, kind], names, message[4:8], write=op == wire.WRITE, client=self._client)
+        return Request(
+            OPERATIONS[op, kind],
+            names,
+            message[4:8],
+            write=op == wire.WRITE,
+            client=self._client,
+            blocking=op == wire.WATCH,
+        )
 
-    def outcome(self, request: Request, response: bytes) -> str:
+    def outcome(self, request: Request, response: bytes) -> Outcome:
         status = wire.HEAD.unpack_from(response)[2]
-        return "" if status in (wire.DONE, wire.EVENTS) else _ERROR_NAMES.get(status, str(status))
+        if status in (wire.DONE, wire.EVENTS):
+            return Outcome(effect=request.write)
+        return Outcome(_ERROR_NAMES.get(status, str(status)))
 
     def no_op(self, request: Request) -> bytes:
         return wire.request(int.from_bytes(request.id), wire.STATUS, b"")
@@ -84,3 +93,14 @@ def _keys(op: int, kind: int, body: bytes) -> list[bytes]:
     if kind == commands.PREPARE:
         return _keys(op, commands.COMMIT, commands.prepare_of(body)[3])
     return [write.key for write in commands.commit_of(body)[1]] if kind == commands.COMMIT else []
+
+
+PROTOCOL: Final = Protocol(
+    adapters=lambda: KvAdapter,
+    operations=OPERATIONS.values(),
+    errors=ERRORS,
+    selectors=SELECTORS,
+    selectors_of=selectors_of,
+    retriable=RETRIABLE,
+    permanent=PERMANENT,
+)

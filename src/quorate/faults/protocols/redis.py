@@ -7,7 +7,8 @@ import re
 from collections import deque
 from typing import Final
 
-from quorate.faults.adapter import Adapter, Request
+from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.request import Outcome, Request
 from quorate.sentinel.protocol.resp import command, to_bulk, to_text
 from quorate.sentinel.protocol.split_args import words
 
@@ -73,7 +74,6 @@ SELECTORS: Final = ("key", "client")
 RETRIABLE: Final = dict.fromkeys(_DATA.keys() - {"PUBLISH", "SPUBLISH"}, "LOADING")
 PERMANENT: Final = {name: "MISCONF" if _DATA[name][0] and name in RETRIABLE else "NOPERM" for name in _DATA}
 """Unlike OOM, a failed disk hits every write, also one that deletes."""
-EXPIRABLE: Final[tuple[str, ...]] = ()
 
 _PROBE: Final = b"INFO replication\r\n"
 """The status probe of ``cluster.services.redis``. Client libraries send no inline commands."""
@@ -133,7 +133,7 @@ def _keys(name: str, arguments: list[bytes]) -> list[bytes]:
     return arguments[keys + 1 :][: int(count)] if count.isdigit() and len(count) < 10 else []
 
 
-class RedisAdapter(Adapter):
+class RedisAdapter(Adapter[Request]):
     """A connection with RESP2 or RESP3. The commands of a transaction are written by its EXEC, which has their keys."""
 
     service = "redis"
@@ -190,10 +190,10 @@ class RedisAdapter(Adapter):
             self._queued = (queued or []) if name == "MULTI" else None
             if name == "EXEC" and queued:
                 request.names = {"key": list(dict.fromkeys(key for one in queued for key in one.names["key"]))}
-                request.write = any(one.detail for one in queued)
+                request.write = any(one.write for one in queued)
         elif queued is not None:
-            request.detail, request.write = request.write, False
             queued.append(request)
+            return Request(request.operation, request.names, client=request.client)
         return request
 
     def response_id(self, message: bytes) -> bytes | None:
@@ -216,13 +216,13 @@ class RedisAdapter(Adapter):
         self._awaited.popleft()
         return b""
 
-    def outcome(self, request: Request, response: bytes) -> str:
+    def outcome(self, request: Request, response: bytes) -> Outcome:
         if request.operation == "EXEC" and response in (b"*-1\r\n", b"_\r\n"):
-            return "aborted"  # A watched key has changed.
+            return Outcome("aborted")  # A watched key has changed.
         if not response.startswith(b"-"):
-            return ""
+            return Outcome(effect=request.write)
         code = re.match(rb"-([A-Z]{1,20})\s", response)  # A script chooses its errors, which may hold values.
-        return code[1].decode() if code else "ERR"
+        return Outcome(code[1].decode() if code else "ERR")
 
     def no_op(self, request: Request) -> bytes:
         """Return a command that lacks its argument. Like any refused command, it makes an open transaction fail."""
@@ -231,3 +231,15 @@ class RedisAdapter(Adapter):
     def error(self, request: Request, name: str, response: bytes) -> bytes:
         aborted = "EXECABORT Transaction discarded because of: " if request.operation == "EXEC" else ""
         return f"-{aborted}{name} injected by a fault rule\r\n".encode()
+
+
+PROTOCOL: Final = Protocol(
+    adapters=lambda: RedisAdapter,
+    operations=OPERATIONS.values(),
+    errors=ERRORS,
+    selectors=SELECTORS,
+    selectors_of=selectors_of,
+    retriable=RETRIABLE,
+    permanent=PERMANENT,
+    further_operations=MODULE_COMMAND,
+)

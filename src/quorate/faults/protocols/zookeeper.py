@@ -3,7 +3,8 @@
 from struct import Struct, pack, unpack_from
 from typing import Final
 
-from quorate.faults.adapter import Adapter, Request
+from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.request import Outcome, Request
 from quorate.zookeeper.protocol.constants import HELPER_XID, Code, Op
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
@@ -48,7 +49,7 @@ def selectors_of(operation: str) -> tuple[str, ...]:
     return () if operation in ("ping", "closeSession") else SELECTORS
 
 
-class ZooKeeperAdapter(Adapter):
+class ZooKeeperAdapter(Adapter[Request]):
     """One connection to ZooKeeper. The first message in each direction is the handshake."""
 
     service = "zookeeper"
@@ -78,12 +79,12 @@ class ZooKeeperAdapter(Adapter):
             return None
         return message[4:8]
 
-    def outcome(self, request: Request, response: bytes) -> str:
+    def outcome(self, request: Request, response: bytes) -> Outcome:
         code, at = unpack_from(">i", response, 16)[0], 20
         # The header of a multi that failed has no error. The operations before the one that failed have none either.
         while not code and request.operation == "multi" and response.startswith(pack(">i?", -1, False), at):
             code, at = _PART.unpack_from(response, at)[3], at + _PART.size
-        return _ERROR_NAMES.get(code, str(code)) if code else ""
+        return Outcome(_ERROR_NAMES.get(code, str(code))) if code else Outcome(effect=request.write)
 
     def no_op(self, request: Request) -> bytes:
         return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)
@@ -102,3 +103,15 @@ def _paths(op: int, body: bytes) -> list[str]:
     if op == Op.MULTI_READ:
         return [path for _, path in read_multi_read(body)]
     return [read_path(body, 0)[0]] if op in _WITH_PATH else []
+
+
+PROTOCOL: Final = Protocol(
+    adapters=lambda: ZooKeeperAdapter,
+    operations=OPERATIONS.values(),
+    errors=ERRORS,
+    selectors=SELECTORS,
+    selectors_of=selectors_of,
+    retriable=RETRIABLE,
+    permanent=PERMANENT,
+    expirable=EXPIRABLE,
+)

@@ -76,11 +76,11 @@ class AgentProcess:
         self._http: HttpServer
         self._intercept: Callable[[Handler], Handler] = lambda handler: handler
         if env.interception is not None:
-            from quorate.faults.interceptor import Injector, Interceptor
+            from quorate.faults.injector import Injector
             from quorate.faults.protocols.consul import ConsulAdapter
 
             injector = Injector(env.interception)
-            self._intercept = lambda handler: Interceptor(injector, ConsulAdapter(), handler)
+            self._intercept = lambda handler: injector.wrap(ConsulAdapter(), handler)
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         # The steps that can reject the configuration come before any change on disk.
         definitions = parse_definitions(config)

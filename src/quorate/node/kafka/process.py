@@ -102,7 +102,7 @@ class KafkaProcess:
             if config.controller:
                 self.node.metadata.listen(export_state.Guard(config.metadata_dir))
             if env.interception is not None:
-                from quorate.faults.interceptor import Injector
+                from quorate.faults.injector import Injector
                 from quorate.faults.protocols.kafka import KafkaAdapter
                 from quorate.node.kafka.leader_reporter import LeaderReporter
 

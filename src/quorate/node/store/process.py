@@ -174,7 +174,7 @@ class KvProcess:
             self._administer()
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
             if env.interception is not None:
-                from quorate.faults.interceptor import Injector
+                from quorate.faults.injector import Injector
                 from quorate.faults.protocols.kv import KvAdapter
 
                 Injector(env.interception).intercept([config.address("client")[1]], KvAdapter)

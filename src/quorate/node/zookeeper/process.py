@@ -80,7 +80,7 @@ class MemberProcess:
             log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
         ports = self._secure()
         if env.interception is not None:
-            from quorate.faults.interceptor import Injector
+            from quorate.faults.injector import Injector
             from quorate.faults.protocols.zookeeper import ZooKeeperAdapter
 
             addresses = filter(None, (config.client_address, config.secure_address))

@@ -1,0 +1,73 @@
+"""The interface through which an interceptor asks what to do with each request.
+
+The supervisor's rules are one director (``injector``), and the search for bugs is another::
+
+    proxy = Proxy(AsyncioEnvironment(...), director)
+    host, port = proxy.listen("postgres", [("127.0.0.1", 5432)])
+
+Each ``arrived`` is followed by exactly one ``answered`` or ``abandoned``. The faults are in ``kinds``.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from quorate.faults.request import Outcome, Request
+
+if TYPE_CHECKING:
+    from quorate.faults.clients import Sender
+    from quorate.faults.kinds import Fault
+
+
+@dataclass(slots=True, eq=False)
+class Exchange:
+    """A request on its way to the server and back. It is hashed by identity."""
+
+    service: str
+    request: Request
+    sender: "Sender"
+    """The client's connection. It is the same object for all requests on that connection."""
+    can_fault: bool = True
+    """False if a fault would be ignored now: the request is too large, or its connection is already being closed."""
+    number: int = 0
+    """For the director: the request's number in its log."""
+    action: str = ""
+    """For the director: the name of the fault that has hit it."""
+    marked: bool = False
+    """Whether the response that ends it is that of a no-op."""
+    refusal: "Fault | None" = None
+    """The fault that has kept the request from the server, and acts at the response to the no-op."""
+    then: Callable[[], None] | None = None
+    """The interceptor's next step after the response."""
+
+
+class Director:
+    """Decides on faults. This class injects none. Its methods run in the event loop, and must not block."""
+
+    armed = True
+    """False while no request can get a fault. The server then gets each part of a request as soon as it arrives."""
+
+    def arrived(self, exchange: Exchange) -> "Fault | None":
+        """Return the fault that hits a request before the server gets it."""
+        return None
+
+    def answered(self, exchange: Exchange, outcome: Outcome) -> "Fault | None":
+        """Return the fault that hits an executed request before the client gets the response.
+
+        A request that has no response, such as Produce with acks=0, counts as answered when it is passed on. It can
+        get a fault here only if ``arrived`` has returned ``AwaitResponse``.
+        """
+        return None
+
+    def abandoned(self, exchange: Exchange) -> None:
+        """Note that the server's response will never be seen: a fault refused the request, or the connection ended."""
+
+    def delivered(self, exchange: Exchange, error: str) -> None:
+        """Note that the client is about to get a response, with the name of its error or ""."""
+
+    def flush(self) -> None:
+        """Make the notes visible to other processes. This is called before any bytes are passed on."""
+
+    def was_killed(self, sender: "Sender") -> bool:
+        """Return whether the client of a closing connection was killed. Its sessions and memberships are then ended."""
+        return False

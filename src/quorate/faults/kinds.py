@@ -1,0 +1,250 @@
+"""One class for each kind of fault.
+
+A fault that ``Director.arrived`` returns acts ``before`` the request is executed, and one that ``Director.answered``
+returns acts ``after``. It acts through the interceptor of the request's connection.
+"""
+
+import os
+import signal
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar, Final, Self
+
+from quorate.faults import protocols
+from quorate.faults.director import Exchange
+from quorate.faults.rules import Rule
+
+if TYPE_CHECKING:
+    from quorate.faults.injector import Injector
+    from quorate.faults.interceptor import Interceptor
+
+
+class Fault:
+    """A fault for one request."""
+
+    action: ClassVar[str] = ""
+    """Its name in rules."""
+    options: ClassVar[tuple[str, ...]] = ()
+    """The fields that its rules have besides those of all rules."""
+    always_after: ClassVar[bool] = False
+    """Whether its rules imply ``after_commit``."""
+    needs_client: ClassVar[bool] = True
+    """Whether, after a request without a response, it only counts if the client is still connected."""
+
+    @classmethod
+    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+        """Return the fault of a rule that fires now."""
+        return cls()
+
+    @classmethod
+    def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
+        """Return whether a request that the rule selects can get this fault."""
+        return True
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        """Act on a request, and return the bytes that the server gets now."""
+        raise TypeError(f"{type(self).__name__} acts only on a response")
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        """Act on a response, which the client gets unless this prevents it."""
+        raise TypeError(f"{type(self).__name__} acts only on a request")
+
+
+class AwaitResponse(Fault):
+    """Prepares for a fault at the response, even if the request has none.
+
+    With ``alone``, later requests wait: if the server rejects this one, the next must still be able to get the fault.
+    """
+
+    def __init__(self, *, alone: bool) -> None:
+        self._alone = alone
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        request = exchange.request
+        if self._alone and not request.streams:
+            link.wait()
+            exchange.then = link.proceed
+        return message if request.has_response else message + link.mark(exchange)
+
+
+class DropResponse(Fault):
+    """Executes the request and those in flight behind it, and closes the connection instead of responding."""
+
+    action = "drop_response"
+    always_after = True
+    needs_client = False
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        link.drain()
+
+
+class DropRequest(Fault):
+    """Closes the connection without executing the request. Earlier requests still get their responses."""
+
+    action = "drop_request"
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        link.wait()
+        exchange.refusal = self
+        return link.mark(exchange)
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        link.silence()
+        link.close()
+
+
+class Error(Fault):
+    """Responds with the error ``name``."""
+
+    action = "error"
+    options = ("error", "after_commit")
+    needs_client = False
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    @classmethod
+    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+        return cls(rule.error)
+
+    @classmethod
+    def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
+        return exchange.sender.adapter.can_fail(exchange.request, rule.error)
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        exchange.refusal = self
+        return link.mark(exchange)
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        if error := link.adapter.error(exchange.request, self.name, response):
+            link.replace_response(exchange, self.name, error)
+        else:
+            link.silence()
+            link.close()
+
+
+class Hold(Fault):
+    """Holds a request or a response, and the later ones of its connection, until ``release``."""
+
+    def __init__(self) -> None:
+        self._resume: Callable[[], object] | None = None
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        link.wait()
+        self._resume = partial(link.loop.call_soon, link.proceed, message)
+        return b""
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        if link.hold_output():
+            self._resume = partial(link.loop.call_soon, link.release_output)
+
+    def release(self) -> None:
+        """Let the connection go on. A request whose client has gone meanwhile is not executed."""
+        resume, self._resume = self._resume, None
+        if resume is not None:
+            resume()
+
+
+class Delay(Hold):
+    """Holds a request for a rule's time. Like a slow network, it delivers it even if the client has given up."""
+
+    action = "delay"
+    options = ("ms",)
+
+    @classmethod
+    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+        fault = cls()
+        injector.rules.delay(rule, fault.release)
+        return fault
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        link.stop_reading()
+        return super().before(link, exchange, message)
+
+
+class DelayResponse(Delay):
+    """Holds a response for a rule's time."""
+
+    action = "delay_response"
+    always_after = True
+
+    @classmethod
+    def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
+        return exchange.request.has_response
+
+
+class Crash(Fault):
+    """Kills this process, which is the server."""
+
+    action = "crash"
+    options = ("after_commit",)
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        self.after(link, exchange, b"")
+        return b""
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        link.silence()
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+class KillClient(Fault):
+    """Calls ``kill``, which kills the sender, and ends the connection."""
+
+    action = "kill_client"
+    options = ("after_commit", "ancestor")
+
+    def __init__(self, kill: Callable[[], object]) -> None:
+        self._kill = kill
+
+    @classmethod
+    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+        return cls(partial(injector.kill, exchange.sender, rule))
+
+    @classmethod
+    def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
+        return not exchange.request.own and exchange.sender.may_kill(rule)
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        self.after(link, exchange, b"")
+        return b""
+
+    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+        link.silence()
+        self._kill()
+        link.abort()
+
+
+class Expire(Fault):
+    """Ends the sender's session or group membership just before the request. Without one, it does nothing."""
+
+    action = "expire"
+
+    @classmethod
+    def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
+        return not exchange.request.own and bool(exchange.sender.expirable(exchange.request))
+
+    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+        sessions = exchange.sender.expire(exchange.request)
+        if not sessions:
+            return message
+        link.wait()
+        link.stop_reading()
+        then = link.close if link.adapter.closes_with_session else partial(link.proceed, message)
+        return link.end_sessions(sessions, then)
+
+
+_OF_RULES: Final[tuple[type[Fault], ...]] = (
+    *(DropResponse, DropRequest, Error, Delay, DelayResponse),
+    *(Crash, KillClient, Expire),
+)
+KINDS: Final = {kind.action: kind for kind in _OF_RULES}
+"""The faults that rules can name, by action."""
+
+
+def refusal(exchange: Exchange) -> Fault:
+    """Return the fault that refuses a request in such a way that the application, and not only its driver, sees it."""
+    error = protocols.load(exchange.service).refusals.get(exchange.request.operation)
+    if error and exchange.sender.adapter.can_fail(exchange.request, error):
+        return Error(error)
+    return DropRequest()

@@ -1,0 +1,65 @@
+"""A request and its outcome, in terms that all protocols share."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class Publication(NamedTuple):
+    """A message for a channel of Redis. The server does not store it, so only a proxy can see it."""
+
+    channel: str
+    message: bytes
+
+
+@dataclass(slots=True)
+class Request:
+    """A request, as directors see it. An adapter that needs to remember more uses a subclass."""
+
+    operation: str
+    """Empty for a request that no director sees."""
+    names: Mapping[str, Sequence[str]]
+    """The topics, tables, paths or keys, by selector. They are logged, so they include no values or secrets."""
+    id: bytes = b""
+    """The ``Adapter.response_id`` of its response. Requests with equal ids get their responses in order."""
+    write: bool = False
+    """Whether it may make a change visible to others. In a transaction, only the commit does."""
+    client: str = ""
+    """The name that the client has given itself."""
+    own: bool = False
+    """Whether Quorate sent it, and not the application. A ``client`` that equals ``faults.HELPER`` implies this."""
+    has_response: bool = True
+    partitions: Sequence[tuple[str, str]] = ()
+    """The pairs of a topic and a partition, for rules that select both."""
+    sessions: Sequence[str] = ()
+    """The sessions or group memberships in whose name it is sent. ``Adapter.outcome`` may set those that it began."""
+    ends_sessions: bool = False
+    """Whether it ends these sessions."""
+    race_point: bool = False
+    """Whether it begins to guard against rivals: a transaction's first write, FOR UPDATE, or WATCH."""
+    blocking: bool = False
+    """Whether the server may keep it until there is something to return, as with a long poll."""
+    streams: bool = False
+    """Whether the client sends more before it gets the response, as after ``COPY FROM STDIN``."""
+    statement: str = ""
+    """Its SQL, with placeholders instead of values."""
+    publications: Sequence[Publication] = ()
+    also: Sequence[str] = ()
+    """The further operations by which rules select it: those of the other statements in a batch of SQL."""
+
+    @property
+    def text(self) -> str:
+        """One line for reports."""
+        names = [",".join(some) for some in self.names.values() if some]
+        return self.statement or " ".join([self.operation, *names])
+
+
+class Outcome(NamedTuple):
+    """What the server did with a request."""
+
+    error: str = ""
+    """The name of the error, or "" for success."""
+    effect: bool = False
+    """Whether a write may have changed something. False for an empty pop, ``UPDATE 0`` and an empty COMMIT."""
+    shape: str = ""
+    """The form of the response without its values. It tells a poll that found something from one that did not."""
