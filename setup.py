@@ -26,9 +26,11 @@ DEPENDENCIES = [
     "Jinja2>=3.1.6",
     # librt is alpha, and compiled code checks its binary interface on import.
     "librt>=0.17,<0.18",
+    "msgpack>=1",
     "mypy_extensions>=1.1",
     "prometheus-client>=0.21",
     "PyYAML>=5.1",
+    "sqlparse>=0.5",
     "uvloop>=0.21",
     "xxhash>=3.5",
 ]

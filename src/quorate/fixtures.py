@@ -24,12 +24,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.explore.pytest_run import Reporter
+    from quorate.explore.pytest_run import SingleTest
     from quorate.testing import (
         Cluster,
         KafkaService,
         KvService,
         PostgresService,
+        RecordedHttpService,
         RedisService,
         RegistryService,
         SentinelService,
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 
 _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
-_SEARCH_OPTIONS: Final = ("explore", "jobs", "budget", "limit", "all_requests")
+_SEARCH_OPTIONS: Final = ("explore", "jobs", "budget", "limit")
 
 
 class _Mark(NamedTuple):
@@ -51,7 +52,7 @@ class _Mark(NamedTuple):
 
 
 _CLUSTERS: Final["pytest.StashKey[FixtureClusters]"] = pytest.StashKey()
-_REPORTER: Final["pytest.StashKey[Reporter]"] = pytest.StashKey()
+_REPORTER: Final["pytest.StashKey[SingleTest]"] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
 
@@ -63,8 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--quorate-explore", action="store_true", default=None, help="search each test that uses a quorate fixture")
     add("--quorate-jobs", type=int, metavar="N", help="the number of runs at once, each with its own cluster")
     add("--quorate-budget", type=float, metavar="SECONDS", help="try no further fault in a test after this time")
-    add("--quorate-limit", type=float, metavar="SECONDS", help="the time after which a run counts as stalled")
-    add("--quorate-all-requests", action="store_true", default=None, help="try faults at all requests, also at reads")
+    add("--quorate-limit", type=float, metavar="SECONDS", help="the time after which a run is ended")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -76,7 +76,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if (folder := os.environ.get("QUORATE_EXPLORE_REPORTS")) and not os.environ.get("PYTEST_CURRENT_TEST"):
         from quorate.explore import pytest_run
 
-        config.pluginmanager.register(config.stash.setdefault(_REPORTER, pytest_run.plugin(folder)))
+        config.pluginmanager.register(config.stash.setdefault(_REPORTER, pytest_run.SingleTest(folder)))
     elif any(config.getoption(f"quorate_{name}") is not None for name in _SEARCH_OPTIONS):
         from quorate.explore.pytest_search import Searcher
 
@@ -247,6 +247,19 @@ def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
     """Return one real PostgreSQL server. ``postgres.url`` leads to an empty database."""
     with _cluster(request, "postgres") as cluster:
         yield cluster.postgres
+
+
+@pytest.fixture
+def http_service() -> Iterator["RecordedHttpService"]:
+    """Return an HTTP service at ``http_service.url``, which records its calls and has fault rules."""
+    from quorate.ensembles.producer import Ensembles
+    from quorate.faults.http_recorder import HttpRecorder
+    from quorate.testing import Cluster
+    from quorate.testing.http import RecordedHttpService, serving
+
+    recorder = HttpRecorder()
+    with serving(recorder) as address, Cluster._of(Ensembles(upstream={"http": [address]})) as cluster:
+        yield RecordedHttpService(cluster._running(), recorder)
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache
-from pathlib import Path
 
 import pytest
 from tests.support.processes import ROOT
@@ -15,7 +14,14 @@ from tests.support.upstream import original
 
 pytestmark = pytest.mark.soak
 
-PROGRAMS = sorted((ROOT / "examples" / "explore").glob("*.py"))
+CREATE_COUNTER = """import os, kazoo.client
+client = kazoo.client.KazooClient(os.environ["ZOOKEEPER_HOSTS"])
+client.start()
+client.create("/sold")"""
+SCENARIOS = {
+    "kafka": "examples/scenarios/sql_commit_taken_for_failure.toml",
+    "zookeeper": "examples/tickets/explore.toml",
+}
 
 
 @pytest.fixture(scope="module")
@@ -27,12 +33,15 @@ def upstream(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str
 
 
 @pytest.mark.parametrize("fixed", [False, True], ids=["bug", "twin"])
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
-def test_only_the_bug_is_accused(program: Path, fixed: bool, upstream: Callable[[str], str]) -> None:
-    servers = upstream(program.stem.partition("_")[0])
-    reset = shlex.join([sys.executable, "-m", "tests.support.upstream", servers])
-    words = ["explore", f"--upstream={servers}", f"--reset={reset}", "--", sys.executable, str(program)]
-    environment = {**os.environ, "FIXED": str(int(fixed))}
+@pytest.mark.parametrize("service", SCENARIOS)
+def test_only_the_bug_is_accused(service: str, fixed: bool, upstream: Callable[[str], str]) -> None:
+    servers = upstream(service)
+    words = ["explore", SCENARIOS[service], f"--upstream={servers}"]
+    if service != "kafka":  # A topic only gets a new starting offset.
+        empty = f"cd {shlex.quote(str(ROOT))} && python -m tests.support.upstream {servers}"
+        words.append(f"--reset={empty} && python -c {shlex.quote(CREATE_COUNTER)}")
+    path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
+    environment = {**os.environ, "PATH": path, "FIXED": str(int(fixed))}
     done = subprocess.run(
         [sys.executable, "-m", "quorate", *words], cwd=ROOT, env=environment, capture_output=True, text=True
     )

@@ -110,21 +110,3 @@ def test_the_page(proxy: Callable[[str], ServiceSet], row: tuple[str, ...]) -> N
     selection: dict[str, Any] = {selector: pattern} if selector else {}
     with RequestFaults(parts.control, service).drop_response(operation, **selection):
         assert result(words, parts, f"{resource}1") == published
-
-
-@pytest.mark.parametrize(
-    ("service", "language", "test", "operation", "failure"),
-    [
-        ("kafka", "js", "producer", "Produce", "the topic has a a b c"),
-        ("kafka", "go", "TestProducer", "Produce", "the topic has a a b c"),
-        ("zookeeper", "py", "kazoo_counter", "setData", "the counter is 2"),
-        ("redis", "py", "redis_lock", "SET", "the lock is still held"),
-    ],
-)
-def test_the_search_finds_it(service: str, language: str, test: str, operation: str, failure: str) -> None:
-    options = ["--services", service, "--nodes", "1", *(["--topic", "orders:1"] if service == "kafka" else [])]
-    search = [sys.executable, "-m", "quorate", "explore", *options, "--", *command(language, test)]
-    ended = subprocess.run(search, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert ended.returncode == 1, ended.stdout + ended.stderr
-    assert failure in ended.stdout
-    assert re.search(rf'drop_response(\("| ){operation}', ended.stdout), ended.stdout

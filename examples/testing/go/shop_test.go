@@ -1,5 +1,4 @@
 // Run: go test
-// Find the bug: BUG=1 quorate explore --nodes 1 -- go test -run TestAnOrderIsStoredOnce
 package shop
 
 import (
@@ -22,19 +21,6 @@ func TestALostResponseDoesNotDoubleAnOrder(t *testing.T) {
 		t.Fatalf("unexpected error: %v", err)
 	}
 	if got := count(t, brokers, "retried"); got != 1 {
-		t.Errorf("got %d orders, want 1", got)
-	}
-}
-
-// This test has no rule. `quorate explore` chooses the faults.
-func TestAnOrderIsStoredOnce(t *testing.T) {
-	cluster := quoratetest.Start(t, "--nodes", "1")
-	brokers := strings.Split(cluster.Get(t, "KAFKA_BOOTSTRAP_SERVERS"), ",")
-
-	if err := PlaceOrder(brokers, "orders", "apples"); err != nil {
-		t.Fatalf("unexpected error: %v", err)
-	}
-	if got := count(t, brokers, "orders"); got != 1 {
 		t.Errorf("got %d orders, want 1", got)
 	}
 }

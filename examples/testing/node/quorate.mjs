@@ -9,7 +9,7 @@ const SCRIPT = "env -0; printf '\\0'; exec cat";
 
 /**
  * Starts a cluster with the options of `quorate run`, and removes it at the end of the test `t`.
- * Under `quorate run` or `quorate explore`, it ignores the options and returns that command's cluster.
+ * Under `quorate run`, it ignores the options and returns that command's cluster.
  */
 export async function start(t, ...options) {
   const { env, stop } = process.env.QUORATE_FAULTS_URL ? { env: process.env } : await run(options);

@@ -35,6 +35,8 @@ class Verdict(Enum):
     RECOVERED = "passed after recovery"
     """The data became right only after a restart, or after the clock had moved."""
     ACCEPTED = "accepted"
+    RAISED = "raised an error"
+    """An exception ended a pytest test before its assertions could judge the data."""
     WRONG = "wrong"
     """The outcome was wrong, and a replay has confirmed that."""
     UNCONFIRMED = "not repeated"

@@ -15,7 +15,7 @@ import zlib
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from quorate.common.extras import importing
+import msgpack
 
 TIME: Final = "<time>"
 
@@ -66,8 +66,6 @@ def _decode(data: bytes) -> object:
         with suppress(zlib.error):
             return zlib.decompress(data, wbits=zlib.MAX_WBITS | 32)  # 32 accepts both headers.
     elif data and data[0] in _MSGPACK_CONTAINERS:
-        with importing("explore", "Comparing binary payloads"):
-            import msgpack
         with suppress(ValueError, TypeError, OverflowError):
             return msgpack.unpackb(data, raw=True, strict_map_key=False, timestamp=3)  # 3 returns datetimes.
     elif _BASE64.fullmatch(data):

@@ -1,56 +1,74 @@
-"""The pytest plugins inside a run of the search. Each run loads them, so they import only what a fixture needs."""
+"""The pytest plugin inside a run of the search. Each run loads it, so it imports only what a fixture needs."""
 
 import json
 import os
-import re
 import threading
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
 from quorate.common.time_units import SECOND
-from quorate.errors import UsageError
-from quorate.explore.startup.sitecustomize import classify
+from quorate.explore.pytest_endings import Ending, classify
 
 if TYPE_CHECKING:
     from quorate.testing import Cluster
     from quorate.testing.specs import Spec
 
 ORDER: Final = "order.json"
-"""The file in the folder of the reports that makes a process run a single test. See ``SingleTest``."""
+"""The file that tells a run what to do. See ``SingleTest``."""
 
-_RAISED: Final = re.compile(r"^(?!Traceback|During handling|The above)[A-Za-z_][\w.]*(?::.*)?$", re.MULTILINE)
-"""The line of a traceback that names an exception."""
+_FACTS: Final = "facts.jsonl"
 _LINES: Final = 8
 _EXIT_DELAY: Final = 1 * SECOND
 """The longest time by which a test's leftover threads may delay the end of its process."""
 
 
-def plugin(folder: str) -> "Reporter":
-    """Return the plugin for a pytest process that reports into ``folder``."""
-    order = Path(folder, ORDER)
-    return SingleTest(folder, json.loads(order.read_bytes())) if order.exists() else Reporter(folder)
+def environment(folder: str) -> dict[str, str]:
+    """Return the variables that make pytest follow the order in ``folder``."""
+    # A pytest process that inherits a current test was started by a test, and is no run.
+    return {"QUORATE_EXPLORE_REPORTS": folder, "PYTEST_CURRENT_TEST": ""}
 
 
-class Reporter:
-    """Writes the failures of a pytest process for ``failures``."""
+def read_facts(folder: str) -> dict[str, Any]:
+    """Return what a run has reported. Its first failure counts, because the data may be incomplete after that."""
+    path = Path(folder, _FACTS)
+    # A process that was killed may have left an incomplete line.
+    lines = path.read_text("utf-8").split("\n")[:-1] if path.exists() else []
+    facts: dict[str, Any] = {}
+    for line in reversed(lines):
+        facts.update(json.loads(line))
+    return facts
+
+
+def ending_of(error: BaseException, phase: str) -> tuple[Ending, str]:
+    """Return the ending for an exception in one of a test's phases, and its description."""
+    ending, text = classify(error, (AssertionError, pytest.fail.Exception))
+    # pytest-timeout uses pytest.fail, and so does pytest itself for any exception under testtools.
+    is_from_framework = text.startswith(("Failed: Timeout", "Failed: NOTE: Incompatible Exception"))
+    # A fixture's assertion may only check that a call worked.
+    if ending is Ending.ASSERTION_FAILED and (is_from_framework or phase == "setup"):
+        return Ending.UNKNOWN, text
+    return ending, text
+
+
+class SingleTest:
+    """Runs one test for ``pytest --quorate-explore``, with a rule that is in effect only during the test's call.
+
+    The order has the test's ``nodeid`` and ``path``, the ``data_dirs`` of its clusters by fixture, the ``rule`` or
+    None, and the ``fixture`` whose cluster gets the rule.
+    """
 
     def __init__(self, folder: str) -> None:
-        self._path = Path(folder, f"{os.getpid()}.jsonl")
+        self._path = Path(folder, _FACTS)
+        self._order = json.loads(Path(folder, ORDER).read_bytes())
+        self._clusters: dict[str, Cluster] = {}
 
-    def _write(self, **report: object) -> None:
+    def _write(self, **facts: object) -> None:
         with self._path.open("a", encoding="utf-8") as file:
-            file.write(json.dumps({"time": time.time(), **report}) + "\n")
-
-    def cluster(self, fixture: str, spec: "Spec") -> "Cluster":
-        """Return the cluster for one of Quorate's fixtures."""
-        raise UsageError(
-            f"the fixture {fixture} starts its own cluster, which `quorate explore` does not see; "
-            "search this test with `pytest --quorate-explore`"
-        )
+            file.write(json.dumps(facts) + "\n")
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
@@ -60,36 +78,13 @@ class Reporter:
         elif report.skipped:
             self._write(skipped=report.longrepr[2].removeprefix("Skipped: "))
         elif report.failed and call.excinfo is None:
-            self._write(outcome="ERROR", failure=f"{report.longrepr}\nin {item.nodeid}")
+            self._write(ending=Ending.ERROR.name, failure=f"{report.longrepr}\nin {item.nodeid}")
         elif report.failed and call.excinfo is not None:
-            error = call.excinfo.value
-            outcome, text = classify(error, (AssertionError, pytest.fail.Exception))
+            ending, text = ending_of(call.excinfo.value, call.when)
             lines = text.splitlines()[:_LINES]
-            outcome = "STALLED" if lines[0].startswith("Failed: Timeout") else outcome
-            if "Incompatible Exception Representation" in lines[0]:
-                # testtools gives pytest only the text of a traceback, whatever the exception was.
-                lines = _RAISED.findall(str(error))[-1:]
-                is_wrong = re.match(r"[\w.]*(Assertion|Mismatch)Error", lines[0])
-                is_chained = re.search("During handling of|The above exception", str(error))
-                outcome = "ERROR" if not is_wrong else "UNCLASSIFIED" if is_chained else "ASSERTION_FAILED"
-            if call.when == "setup" and outcome == "ASSERTION_FAILED":  # A fixture may only check that a call worked.
-                outcome = "UNCLASSIFIED"
             own = [entry.lineno + 1 for entry in call.excinfo.traceback if entry.path == item.path]
             where = f"in {item.nodeid}" + (f", line {own[-1]}" if own else "")
-            self._write(outcome=outcome, failure="\n".join([*filter(str.strip, lines), where]))
-
-
-class SingleTest(Reporter):
-    """Runs one test for ``pytest --quorate-explore``, with a rule that is in effect only during the test's call.
-
-    ``order`` has the test's ``nodeid`` and ``path``, the ``data_dirs`` of its clusters by fixture, the ``rule`` or
-    None, and the ``fixture`` whose cluster gets the rule.
-    """
-
-    def __init__(self, folder: str, order: Mapping[str, Any]) -> None:
-        super().__init__(folder)
-        self._order = order
-        self._clusters: dict[str, Cluster] = {}
+            self._write(ending=ending.name, failure="\n".join([*filter(str.strip, lines), where]))
 
     def cluster(self, fixture: str, spec: "Spec") -> "Cluster":
         from quorate.testing import Cluster
@@ -109,7 +104,8 @@ class SingleTest(Reporter):
         items[:] = [item for item in items if item.nodeid == self._order["nodeid"]][:1]
         if not items:
             self._write(
-                outcome="ERROR", failure="a new pytest process does not collect this test; its id must not vary"
+                ending=Ending.ERROR.name,
+                failure="a new pytest process does not collect this test; its id must not vary",
             )
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)

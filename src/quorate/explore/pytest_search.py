@@ -20,15 +20,19 @@ import pytest
 
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError
-from quorate.explore import failures, report, state
+from quorate.explore import pytest_run
+from quorate.explore.findings import Verdict
 from quorate.explore.process import KeptProcess
-from quorate.explore.pytest_run import ORDER
-from quorate.explore.search import NO_VERDICT, Options, search
-from quorate.explore.subject import Ending, RuleFields, Run
+from quorate.explore.pytest_endings import Ending
+from quorate.explore.pytest_rules import RuleFields, Run
+from quorate.explore.pytest_trials import Options, Search
+from quorate.explore.reports.text import render
 from quorate.runtime.process import interpreter, syscalls
 from quorate.testing import Cluster
 from quorate.testing.specs import Spec
 
+_NO_VERDICT: Final = 3
+_OUTPUT_LINES: Final = 8
 _PROPERTY: Final = "quorate_explore"
 _OVERRIDES: Final = {"numprocesses": ("-n0", "--dist=no"), "xmlpath": ("--junitxml=",), "no_cov": ("--no-cov",)}
 """The options that keep a run from starting workers or overwriting reports, by the setting that they override."""
@@ -76,17 +80,18 @@ class _Test:
                 "rule": rule,
                 "fixture": rule and self.fixture_of[str(rule["service"])],
             }
-            Path(folder, ORDER).write_text(json.dumps(order), encoding="utf-8")
-            environment, cwd = os.environ | failures.pytest_environment(folder), self._item.config.invocation_params.dir
+            Path(folder, pytest_run.ORDER).write_text(json.dumps(order), encoding="utf-8")
+            environment, cwd = os.environ | pytest_run.environment(folder), self._item.config.invocation_params.dir
             # A stalled run is judged before it is ended, which may itself make an assertion fail.
             process = stack.enter_context(closing(KeptProcess(self._words(folder), environment, str(cwd))))
             started = time.monotonic()
             status = process.run(limit, self._stopped)
             duration = time.monotonic() - started
-            facts = {name: value for one in failures.pytest_reports(folder) for name, value in one.items()}
-            outcome, failure, evidence = Ending.PASSED, "", failures.pytest_failure(folder)
-            if evidence or status != 0 or "ended" not in facts:
-                outcome, failure = failures.verdict(status, process.output(), evidence, limit)
+            facts = pytest_run.read_facts(folder)
+            outcome, failure = Ending[facts.get("ending", "PASSED")], facts.get("failure", "")
+            if outcome is Ending.PASSED and (status != 0 or "ended" not in facts):
+                end = f"It was still running after {limit:.0f} s." if status is None else f"It exited with {status}."
+                outcome, failure = Ending.UNKNOWN, "\n".join([end, *process.output().splitlines()[-_OUTPUT_LINES:]])
             if "skipped" in facts and outcome is not Ending.ASSERTION_FAILED:
                 if not rule:
                     raise _SkippedError(facts["skipped"])
@@ -97,9 +102,7 @@ class _Test:
             requests.sort(key=lambda one: one.time)
             # A run that did not reach its end has left its rule.
             fired = facts.get("fired", any(row["fired"] for parts, _ in logs for row in parts.control.rules()))
-            states = [state.capture(parts, log) for parts, log in logs if outcome is Ending.PASSED]
-            final = state.State(*([one for each in column for one in each] for column in zip(*states, strict=True)))
-            return Run(outcome, failure, requests, fired, duration, final, process.pid)
+            return Run(outcome, failure, requests, fired, duration, process.pid)
 
 
 class Searcher:
@@ -120,7 +123,6 @@ class Searcher:
         self._options = Options(
             jobs=option.quorate_jobs or max(1, min(8, 2 * syscalls.cpu_count()) // workers),
             budget=option.quorate_budget or 0.0,
-            all_requests=bool(option.quorate_all_requests),
             limit=option.quorate_limit or 0.0,
         )
         self._specs = specs
@@ -163,20 +165,20 @@ class Searcher:
                 specs = self._specs(item)
                 jobs = 1 if any(spec.fixed_ports for spec in specs.values()) else self._options.jobs
                 options = self._options._replace(jobs=jobs, stopped=stopped)
-                result = search(test := _Test(item, specs, stopped), options, _progress)
+                result = Search(_Test(item, specs, stopped), options, _progress).run()
             except _SkippedError as skipped:
                 skip(str(skipped))
             except (QuorateError, OSError) as failure:
                 log("setup", "failed", str(failure))
             else:
-                text = report.render(result, test.fixture_of)
+                text = render(result)
                 if result.findings:
                     log("setup", "passed")
                     log("call", "failed", text)
                 elif stopped():
                     item.user_properties.append((_PROPERTY, text))
                     skip("the search was interrupted")
-                elif result.status:
+                elif result.error or result.having(Verdict.UNDECIDED):
                     log("setup", "failed", text)
                 else:
                     item.user_properties.append((_PROPERTY, text))
@@ -196,11 +198,11 @@ class Searcher:
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         for nodeid, text in self._texts:
             terminalreporter.write_sep("_", f"search of {nodeid}")
-            terminalreporter.write(text)
+            terminalreporter.write_line(text)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if session.exitstatus == pytest.ExitCode.TESTS_FAILED and not self._has_findings:
-            session.exitstatus = NO_VERDICT
+            session.exitstatus = _NO_VERDICT
 
 
 @contextmanager

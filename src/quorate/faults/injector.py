@@ -68,6 +68,8 @@ class Injector(Director):
         return AwaitResponse(alone=not rule.error)
 
     def answered(self, exchange: Exchange, outcome: Outcome) -> Fault | None:
+        if exchange.request.write and not outcome.effect:
+            self._log.mark_ineffective(exchange.number)
         rule = self._deferred.pop(exchange, None)
         if rule is None:
             return None

@@ -46,6 +46,8 @@ class LoggedRequest(NamedTuple):
     """The result that the client got: "" for success, the name of an error, or "no response"."""
     fault: str
     """The action of the rule that hit it, or ""."""
+    ineffective: bool = False
+    """Whether it is a write that is known to have changed nothing, such as an empty pop."""
 
     def __str__(self) -> str:
         words = [self.service, self.operation]
@@ -88,6 +90,10 @@ class LogWriter:
         if number:
             self._lines.append(f'[{number},{_encode(outcome)},"{fault}"]\n')
 
+    def mark_ineffective(self, number: int) -> None:
+        if number:
+            self._lines.append(f"[{number}]\n")
+
     def flush(self) -> None:
         if not self._lines:
             return
@@ -124,7 +130,9 @@ def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> lis
             key = member, number
             if len(row) > 2:
                 if row[0] >= since.get(row[1], 0):
-                    requests[key] = LoggedRequest._make((*row[:2], member, *row[2:], NO_RESPONSE, ""))
+                    requests[key] = LoggedRequest._make((*row[:2], member, *row[2:], NO_RESPONSE, "", False))
+            elif key in requests and not row:
+                requests[key] = requests[key]._replace(ineffective=True)
             elif key in requests:
                 requests[key] = requests[key]._replace(outcome=row[0], fault=row[1])
     return sorted(requests.values(), key=lambda request: request.time)

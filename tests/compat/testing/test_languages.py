@@ -134,10 +134,7 @@ def test_the_cluster_is_removed_after_sigkill(example: Example) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("language", ["java", "go"])
 def test_the_search_finds_what_the_page_shows(example: Example) -> None:
-    shown = snippet(f"testing/{example.language}.md", "WRONG OUTCOME", "text")
-    command, _, report = shown.removeprefix("$ ").partition("\n…\n")
+    command, *shown = snippet(f"testing/{example.language}.md", "FINDING", "text").removeprefix("$ ").splitlines()
     output = example.run(command, status=1)
-    sys.stdout.write(output)
-    assert report.partition("\n")[0] in output
-    assert report.splitlines()[-1].partition("(")[0] in output
-    assert "not classified" not in output
+    assert set(shown) <= set(output.splitlines()), output
+    example.run("quorate explore")

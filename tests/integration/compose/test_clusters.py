@@ -217,6 +217,6 @@ def test_a_fault_rule_applies_at_a_published_port(tmp_path: Path) -> None:
 
 
 def test_explore_does_not_share_the_published_ports(tmp_path: Path) -> None:
-    write(tmp_path, {"compose.yml": CACHE})
-    done = quorate(tmp_path, "explore", "--compose=compose.yml", "--jobs=2", "--", "true")
+    write(tmp_path, {"compose.yml": CACHE, "explore.toml": 'compose="compose.yml"\napps.a="true"\nactions.b="true"'})
+    done = quorate(tmp_path, "explore", "--jobs=2")
     assert "only one run at a time" in done.stderr

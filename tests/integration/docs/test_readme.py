@@ -124,9 +124,9 @@ def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def run_transcript(mark: str, folder: Path) -> tuple[str, list[str]]:
-    """Run the last command of a transcript in the README. Return its output, and the lines that the README shows."""
-    command, *shown = snippets.snippet("../README.md", mark, "text").rpartition("$ ")[2].splitlines()
+def run_transcript(mark: str, folder: Path, page: str = "../README.md") -> tuple[str, list[str]]:
+    """Run the last command of a transcript. Return its output, and the lines that the page shows."""
+    command, *shown = snippets.snippet(page, mark, "text").rpartition("$ ")[2].splitlines()
     environment = {**os.environ, "PATH": os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))}
     done = subprocess.run(
         command.split(), cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, timeout=4 * TIMEOUT_S
@@ -144,8 +144,14 @@ def test_the_transaction_of_the_readme(tmp_path: Path) -> None:
 
 @pytest.mark.soak
 def test_the_search_of_the_readme() -> None:
-    output, shown = run_transcript("quorate explore", ROOT)
+    output, shown = run_transcript("--quorate-explore", ROOT)
     assert {line.partition(" (")[0] for line in shown} <= {line.partition(" (")[0] for line in output.splitlines()}
+
+
+@pytest.mark.soak
+def test_the_search_of_the_tutorial() -> None:
+    output, shown = run_transcript("$ quorate explore", ROOT, "tutorial.md")
+    assert set(shown) <= set(output.splitlines()), output
 
 
 def test_the_readme_quotes_the_demos_as_they_are() -> None:

@@ -1,4 +1,4 @@
-"""``pytest --quorate-explore``, and the verdict on a command that runs pytest."""
+"""``pytest --quorate-explore`` in real processes."""
 
 import os
 import re
@@ -9,10 +9,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from tests.support.processes import restore_signals, wait_until
-
-from quorate.explore import failures
-from quorate.explore.subject import Ending
+from tests.support.processes import ROOT, restore_signals, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -78,8 +75,8 @@ def test_counter(client):
                 os.killpg(search.pid, signal.SIGINT)
         output = "".join(search.communicate())
     assert search.returncode == pytest.ExitCode.INTERRUPTED, output
-    assert "assert b'2' == b'1'\n      after: lost response at zookeeper setData path=/count #1\n" in output
-    assert "The search was interrupted." in output
+    assert "lost response at test: zookeeper setData /count\n    AssertionError: assert b'2' == b'1'" in output
+    assert "the search was interrupted" in output
     assert " 1 skipped in " in output
 
 
@@ -96,7 +93,7 @@ def test_counter(client):
             assert False
 """
     done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-limit=15", "--quorate-jobs=5")
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == 3, done.stdout + done.stderr
     assert "It was still running after 15 s" in done.stdout
 
 
@@ -176,8 +173,8 @@ class TestOverridden:
     done = run(tmp_path, CLIENT + tests, "--quorate-explore", "--quorate-limit=15", "--quorate-jobs=4", *workers)
     assert done.returncode == 3, done.stdout + done.stderr
     for text in (
-        "2 passed, 4 skipped",
-        "3 errors",
+        "1 passed, 4 skipped",
+        "4 errors",
         "It exited with 9",
         "It was still running after 15 s",
         "fails without any fault",
@@ -190,26 +187,11 @@ class TestOverridden:
         assert text in done.stdout, done.stdout
 
 
-def test_the_verdict_comes_from_the_exception(tmp_path: Path) -> None:
-    cases = {
-        "raise OSError('AssertionError: no')": "ERROR OSError: AssertionError: no",
-        "assert 1 == 2": "ASSERTION_FAILED AssertionError: assert 1 == 2",
-        "pytest.fail('twice')": "ASSERTION_FAILED Failed: twice",
-        r"pytest.fail('NOTE: Incompatible Exception Representation\n  File\nOSError: x')": "ERROR OSError: x",
-        "with pytest.raises(OSError): pass": "ASSERTION_FAILED Failed: DID NOT RAISE",
-        "raise ExceptionGroup('', [AssertionError('x')])": "ASSERTION_FAILED AssertionError: x",
-        "raise ExceptionGroup('', [OSError(), AssertionError('x')])": "UNCLASSIFIED AssertionError: x",
-        "try: 1 / 0\n    except Exception: pytest.fail('x')": "UNCLASSIFIED Failed: x",
-        "try: assert 0\n    except AssertionError: pytest.fail('x')": "ASSERTION_FAILED Failed: x",
-        "exec(compile('assert False', '/site-packages/kafka/conn.py', 'exec'))": "ERROR AssertionError",
-        "request.getfixturevalue('kv')": "ERROR UsageError: the fixture kv starts its own cluster",
-    }
-    tests = "".join(f"def test_{number}(request):\n    {line}\n" for number, line in enumerate(cases))
-    tests += "@pytest.fixture\ndef broken():\n    assert 0\ndef test_setup(broken):\n    pass\n"
-    (folder := tmp_path / "reports").mkdir()
-    run(tmp_path, "import pytest\n" + tests, **failures.pytest_environment(str(folder)))
-    found = [f"{one['outcome']} {one['failure']}" for one in failures.pytest_reports(str(folder))]
-    for line, start in zip(found, [*cases.values(), "UNCLASSIFIED AssertionError"], strict=True):
-        assert line.startswith(start)
-    failure = "OSError: AssertionError: no\nin test_app.py::test_0, line 3"
-    assert failures.pytest_failure(str(folder)) == (Ending.ERROR, failure)
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("fixed", [False, True], ids=["bug", "twin"])
+@pytest.mark.parametrize("program", sorted(ROOT.glob("examples/explore/*.py")), ids=lambda path: path.stem)
+def test_only_the_bug_of_an_example_is_found(tmp_path: Path, program: Path, fixed: bool) -> None:
+    done = run(tmp_path, program.read_text(), "--quorate-explore", FIXED=str(int(fixed)))
+    sys.stdout.write(done.stdout)
+    assert done.returncode == (0 if fixed else 1), done.stderr

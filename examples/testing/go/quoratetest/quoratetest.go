@@ -26,7 +26,7 @@ type Rule map[string]any
 const script = `env -0; printf '\0'; exec cat`
 
 // Start starts a cluster with the options of `quorate run`, and removes it at the end of the test.
-// Under `quorate run` or `quorate explore`, it ignores the options and returns that command's cluster.
+// Under `quorate run`, it ignores the options and returns that command's cluster.
 func Start(t testing.TB, options ...string) *Cluster {
 	t.Helper()
 	entries := os.Environ()

@@ -148,7 +148,7 @@ def remarks(result: Result) -> dict[str, list[str]]:
     repeated = {destination for trial in result.trials for destination in trial.repeated}
     sections = {
         "Tried": _coverage(result.trials),
-        "Wrong once, but not in the replay": _explained(result.having(Verdict.UNCONFIRMED)),
+        "Wrong once, but not confirmed by a replay": _explained(result.having(Verdict.UNCONFIRMED)),
         "Undecided": _explained(result.having(Verdict.UNDECIDED)),
         "Not reached": _abridged([str(trial) for trial in result.having(Verdict.NOT_REACHED)]),
         "Sent again with the same ids, so the receiver must ignore copies": sorted(repeated),
@@ -180,7 +180,7 @@ def summary(result: Result) -> str:
     """Return the last line. After an error, it never reads as a clean result."""
     reached = len(result.trials) - len(result.having(Verdict.NOT_REACHED))
     totals = f"{_count(len(result.findings), 'finding')} from {_count(reached, 'fault')} in {result.duration:.0f} s"
-    for verdict in (Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_REACHED):
+    for verdict in (Verdict.RAISED, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_REACHED):
         if trials := result.having(verdict):
             totals += f", {len(trials)} {verdict.value}"
     if not result.error:

@@ -15,8 +15,8 @@ class KafkaStore(Store):
     """All topics of a cluster. Deleting one would disturb its consumers, so a run only gets new starting offsets."""
 
     def __init__(self, hosts: str) -> None:
-        self._client = KafkaClient(hosts)
-        self._starts: dict[str, dict[int, int]] = {}
+        self.client = KafkaClient(hosts)
+        self.starts: dict[str, dict[int, int]] = {}
 
     async def save_seed(self) -> None:
         await self.mark()
@@ -25,23 +25,23 @@ class KafkaStore(Store):
         await self.mark()
 
     async def mark(self) -> None:
-        self._starts = await self._end_offsets()
+        self.starts = await self._end_offsets()
 
     async def read(self) -> list[Entry]:
         entries = []
         for topic, ends in (await self._end_offsets()).items():
-            starts = dict.fromkeys(ends, 0) | self._starts.get(topic, {})
+            starts = dict.fromkeys(ends, 0) | self.starts.get(topic, {})
             if starts != ends:
-                records = await self._client.read(topic, offset=starts, limit=None, max_bytes=None)
+                records = await self.client.read(topic, offset=starts, limit=None, max_bytes=None)
                 entries += [_entry(record) for record in records]
         return entries
 
     async def close(self) -> None:
-        self._client.close()
+        self.client.close()
 
     async def _end_offsets(self) -> dict[str, dict[int, int]]:
         offsets: dict[str, dict[int, int]] = {}
-        for topic in await self._client.topics():
+        for topic in await self.client.topics():
             for partition in topic.partitions:
                 if partition.end_offset is None:
                     raise StoreError(f"cannot read topic {topic.name}: partition {partition.id} reports no end offset")

@@ -23,7 +23,7 @@ import org.junit.jupiter.api.extension.ExtensionContext;
  * Jackson, and the command {@code quorate} on the PATH.
  *
  * <p>The cluster starts at its first use. Like Spring's cached contexts, it lasts as long as the JVM, and test classes
- * with equal options share it. Under {@code quorate run} or {@code quorate explore}, the extension ignores its options
+ * with equal options share it. Under {@code quorate run}, the extension ignores its options
  * and uses that command's cluster.
  */
 public final class Quorate implements AfterEachCallback {

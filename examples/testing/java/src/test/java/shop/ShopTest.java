@@ -1,5 +1,4 @@
 // Run: mvn test
-// Find the bug: quorate explore --nodes 1 --jobs 1 -- mvn -q test -Dtest='ShopTest#anOrderIsStoredOnce' -Dspring.kafka.producer.acks=1
 package shop;
 
 import static org.assertj.core.api.Assertions.assertThat;
@@ -35,13 +34,6 @@ class ShopTest {
         quorate.addRule(Map.of("service", "kafka", "action", "drop_response", "operation", "Produce"));
         shop.placeOrder("apples");
         assertThat(orders()).containsOnlyOnce("apples");
-    }
-
-    /** This test has no rule. {@code quorate explore} chooses the faults. */
-    @Test
-    void anOrderIsStoredOnce() {
-        shop.placeOrder("pears");
-        assertThat(orders()).containsOnlyOnce("pears");
     }
 
     private List<String> orders() {

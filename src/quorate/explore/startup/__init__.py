@@ -1,1 +1,0 @@
-"""The folder that a search puts on the ``PYTHONPATH`` of its command."""
