@@ -30,14 +30,11 @@ def reserve(consul, order, amount):
     raise RuntimeError(f"{order} could not be reserved")
 
 
-def test_orders_reduce_the_stock():
+def test_orders_reduce_the_stock(registry):
+    os.environ.update(registry.env())
     consul = Consul()  # It reads CONSUL_HTTP_ADDR.
     consul.kv.put("shop/stock/apples", json.dumps({"left": 10, "orders": []}))
     reserve(consul, "order 1", 2)
     reserve(consul, "order 2", 3)
     stock = json.loads(consul.kv.get("shop/stock/apples")[1]["Value"])
     assert stock["left"] == 5, stock
-
-
-if __name__ == "__main__":
-    test_orders_reduce_the_stock()

@@ -104,7 +104,7 @@ class DataFolder:
         self.lock = self._lock()
         self.ports, _, self._used, self._members = _recorded(self._marker)
         self._started: list[str] = []
-        self._spare_ports = _reserved_ports()
+        self._spare_ports = reserved_ports()
         self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
 
     def member(self, service: str, number: int) -> str:
@@ -505,7 +505,7 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tupl
     return {}, messages
 
 
-def _reserved_ports() -> Iterator[int]:
+def reserved_ports() -> Iterator[int]:
     """Yield the ports of one range after another, each of which is first reserved for this process."""
     for base in random.SystemRandom().sample(_BASES, len(_BASES)):
         if not _reserve(base, {}, HOST):

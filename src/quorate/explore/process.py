@@ -20,7 +20,7 @@ _POLL: Final = 0.1
 
 
 class KeptProcess:
-    """A command under ``explore.keeper``. It has its ``pid`` at once, but only ``run`` starts it. Close it after use.
+    """A command under ``explore.keeper``. It has its ``pid`` at once, but does not start yet. Close it after use.
 
     Any thread may create one. Raises QuorateError if the keeper does not start.
     """
@@ -42,6 +42,8 @@ class KeptProcess:
                 start_new_session=True,
             )
         self.pid = self._number()
+        self.root = self._keeper.pid
+        """The ancestor of all of the command's processes."""
 
     def _number(self) -> int:
         if not (line := self._socket.recv(32)):
@@ -56,13 +58,21 @@ class KeptProcess:
         Return None if it still runs after ``limit`` seconds, or when ``stopped`` returns True.
         """
         deadline = time.monotonic() + limit
-        self._socket.send(b"\0")
-        poll = select.poll()
-        poll.register(self._socket, select.POLLIN)
-        while not poll.poll(_POLL * 1000):
+        self.start()
+        while (status := self.poll(_POLL)) is None:
             if stopped() or time.monotonic() > deadline:
                 return None
-        return self._number()
+        return status
+
+    def start(self) -> None:
+        """Start the command without waiting for it."""
+        self._socket.send(b"\0")
+
+    def poll(self, timeout: float = 0.0) -> int | None:
+        """Return the exit status, once, when the command and its descendants have ended. Until then, return None."""
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        return self._number() if poll.poll(timeout * 1000) else None
 
     def output(self) -> str:
         """Return the end of the command's standard output and error, without colors."""

@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -127,7 +127,7 @@ async def _delete_groups(client: KafkaClient) -> None:
             name = row["group_id"]
             with suppress(NotFoundError):
                 if row["group_state"] != "Empty":
-                    await _remove_members(client, name)
+                    await remove_members(client, name)
                 (result,) = (await client.request(address, Api.DELETE_GROUPS, {"groups_names": [name]}))["results"]
                 if result["error_code"] == ErrorCode.NON_EMPTY_GROUP:
                     raise RetriableError(f"group {name} still has members; close its consumers")
@@ -139,16 +139,17 @@ async def rebalance(client: KafkaClient, name: str) -> None:
     group = await client.group(name)
     if not group.members:
         raise NotFoundError(f"group {name} has no members")
-    await _remove_members(client, name)
+    await remove_members(client, name)
 
 
-async def _remove_members(client: KafkaClient, name: str) -> None:
-    """Leave a group on behalf of each member. A group of the consumer protocol may have classic members too."""
+async def remove_members(client: KafkaClient, name: str, only: Collection[str] | None = None) -> None:
+    """Leave a group on behalf of its members. A group of the consumer protocol may have classic members too."""
     group = await client.group(name)
+    members = [member for member in group.members if only is None or member.id in only]
     address = address_of(await client.coordinator(name))
-    leaving = [{"member_id": member.id, "group_instance_id": member.instance_id} for member in group.members]
+    leaving = [{"member_id": member.id, "group_instance_id": member.instance_id} for member in members]
     if leaving:
         await client.request(address, Api.LEAVE_GROUP, {"group_id": name, "members": leaving})
-    for member in group.members if group.type == "consumer" else ():
+    for member in members if group.type == "consumer" else ():
         heartbeat = {"group_id": name, "member_id": member.id, "member_epoch": _LEAVE_EPOCH}
         await client.request(address, Api.CONSUMER_GROUP_HEARTBEAT, heartbeat)

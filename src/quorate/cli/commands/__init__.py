@@ -149,9 +149,9 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "run --services zookeeper --nodes 1 -- npm test",
         ),
         "explore": (
-            "search a test for consistency bugs, with one fault in each run",
-            "explore --services kafka -- python -m pytest tests/test_payments.py",
-            "explore --services zookeeper --budget 5m --junit-xml faults.xml -- npm test",
+            "search an application for consistency bugs, with faults and races",
+            "explore --init shop.toml",
+            "explore shop.toml --budget 5m --html faults.html",
         ),
         "fault": (
             "inject faults into the members of `quorate up`, for tests",

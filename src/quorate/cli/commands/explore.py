@@ -1,112 +1,152 @@
-"""``quorate explore``: searches a test for consistency bugs, with one fault in each run (docs/testing/explore.md).
+"""``quorate explore``: searches an application for consistency bugs (docs/testing/explore.md).
 
-The exit status is 1 only for a wrong outcome. It is 3 without a verdict, and otherwise as for ``run``.
+The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 without a verdict.
 """
 
 import argparse
-import functools
-import os
-import re
-import tempfile
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+import asyncio
+import shlex
+import signal
+import sys
 from pathlib import Path
+from typing import Final
 
-from quorate.cli import duration, interrupts, output
-from quorate.cli.commands import run as run_command
-from quorate.cluster import unsupported_requests
-from quorate.cluster.description import ClusterDescription
+from quorate.cli import duration, interrupts, output, up_options
+from quorate.cli.commands.run import report
+from quorate.cluster.description import ClusterDescription, Producer
+from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import failures, report
-from quorate.explore.command import Command
-from quorate.explore.process import KeptProcess
-from quorate.explore.search import Options, Result, search
+from quorate.explore.findings import Finding, Result, Verdict
+from quorate.explore.reports import html, junit, text
+from quorate.explore.scenario import TEMPLATE, Scenario, load
+from quorate.explore.search import Options, Search
 from quorate.runtime.process import syscalls
-from quorate.testing.supervisor_process import SupervisorProcess
+
+_NO_VERDICT: Final = 3
+_KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(24 * 3600 * 1000)}
+"""Kafka must accept the records of an app whose clock the search has advanced."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    run_command.add_arguments(parser)
-    add = parser.add_argument_group("search").add_argument
-    add("--jobs", metavar="N", type=int, help="the number of runs at once (default: two per processor, at most 8)")
-    add("--budget", metavar="DURATION", default="", help="try no further fault after this time, such as 5m")
-    add("--limit", metavar="DURATION", default="", help="the time after which a run has stalled (default: derived)")
-    add("--late", metavar="DURATION", default=f"{Options().late:g}s", help="a late response's delay (%(default)s)")
-    add("--all-requests", action="store_true", help="give faults to every request, also to reads")
-    add("--reset", metavar="COMMAND", help="a shell command that deletes the test's data before each run")
-    add("--junit-xml", metavar="FILE", help="also write the result to this file")
-    add("--assertion-pattern", metavar="REGEX", type=_pattern, help="the output that shows a failed assertion")
-
-
-def _pattern(text: str) -> re.Pattern[str]:
-    try:
-        return re.compile(text, re.MULTILINE)
-    except re.error as error:
-        raise argparse.ArgumentTypeError(f"invalid regular expression: {error}") from None
+    add = parser.add_argument
+    add("scenario", metavar="SCENARIO", nargs="?", default="explore.toml", help="a TOML file (default: %(default)s)")
+    add("--init", action="store_true", help="write a commented scenario to that file")
+    add("--jobs", metavar="N", type=int, help="the copies of the application (default: two per processor, at most 8)")
+    add("--budget", metavar="DURATION", default="", help="try faults only for this time, such as 5m")
+    add("--replay", metavar="ID", default="", help="try only the fault of one finding")
+    add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
+    add("--html", metavar="FILE", help="also write a report with sequence diagrams")
+    add(
+        "--upstream",
+        metavar="NAME=HOST:PORT,…",
+        action="append",
+        default=[],
+        help="use these running servers of kafka, redis, zookeeper or consul (may be repeated)",
+    )
+    add("--reset", metavar="COMMAND", default="", help="a shell command that resets the upstream data before each run")
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once all processes have ended. Raises UsageError."""
-    description = run_command.describe(arguments)
-    if not (words := run_command.command(arguments, "explore")):
-        return run_command.NOT_FOUND
-    times = {name: duration.seconds(f"--{name}", getattr(arguments, name)) for name in ("budget", "limit", "late")}
-    jobs = _jobs(arguments)
-    if arguments.junit_xml:
-        try:
-            Path(arguments.junit_xml).parent.mkdir(parents=True, exist_ok=True)
-            Path(arguments.junit_xml).write_bytes(b"")
-        except OSError as error:
-            raise UsageError(f"--junit-xml {arguments.junit_xml}: {error.strerror}") from None
-    with interrupts.noted() as stopped:
-        cluster = functools.partial(_cluster, arguments, description, stopped, functools.cache(run_command.report))
-        subject = Command(words, cluster, stopped, arguments.assertion_pattern)
-        options = Options(jobs, times["budget"], arguments.all_requests, times["limit"], times["late"], stopped)
-        result = Result(subject.name)
-        try:
-            result = search(subject, options, run_command.report)
-        except (QuorateError, OSError) as error:
-            result.error = str(error)
-            run_command.report(result.error)
-            return run_command.NO_CLUSTER
-        finally:
-            if arguments.junit_xml and (result.error or result.runs):
-                Path(arguments.junit_xml).write_text(report.junit(result), encoding="utf-8")
-        output.print_text("\n" + report.render(result))
-        return interrupts.INTERRUPTED if stopped() else result.status
+    path = Path(arguments.scenario)
+    if arguments.init:
+        _write("--init", path, TEMPLATE, mode="x")
+        output.print_text(f"Wrote {path}. Edit it, and run: quorate explore {shlex.quote(str(path))}\n")
+        return 0
+    scenario = load(path)
+    options = Options(
+        cluster=_cluster(scenario, arguments),
+        jobs=_jobs(scenario, arguments),
+        command=_command(arguments),
+        budget=duration.seconds("--budget", arguments.budget),
+        replay=arguments.replay,
+        reset=arguments.reset,
+    )
+    # A path that cannot be written is found now, and a killed search does not leave an earlier, clean report.
+    _write_reports(arguments, Result(str(path), error="the search did not finish"))
+    search = Search(scenario, options, report, _print_finding)
+    result = search.result
+    was_interrupted = asyncio.run(_run_until_signal(search))
+    _write_reports(arguments, result)
+    output.print_text(text.closing(result) + "\n")
+    if was_interrupted:
+        return interrupts.INTERRUPTED
+    if result.findings:
+        return 1
+    return _NO_VERDICT if result.error or result.having(Verdict.UNDECIDED) else 0
 
 
-def _jobs(arguments: argparse.Namespace) -> int:
+async def _run_until_signal(search: Search) -> bool:
+    """Run the search, and return whether a signal has ended it. A second signal does not interrupt the clean-up."""
+    task = asyncio.create_task(search.run())
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+    try:
+        await task
+    except asyncio.CancelledError:
+        search.result.error = "the search was interrupted"
+    except UsageError:
+        raise
+    except (QuorateError, OSError) as error:
+        search.result.error = str(error)
+    return task.cancelled()
+
+
+def _print_finding(finding: Finding) -> None:
+    output.print_text(text.finding(finding) + "\n\n")
+    sys.stdout.flush()
+
+
+def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescription:
+    upstream = up_options.upstream(arguments)
+    for name in upstream:
+        if name not in scenario.services:
+            raise UsageError(f"--upstream {name}: expected one of the services of {scenario.path}")
+        if name != "kafka" and not arguments.reset:
+            raise UsageError(f"--upstream {name} needs --reset COMMAND: the search resets only its own servers")
+    producer: Producer
+    if scenario.compose:
+        from quorate.compose.composition import Composition  # on demand, to keep start-up fast
+
+        producer = composition = Composition([scenario.folder / scenario.compose], [], [], ())
+        for line in composition.report:
+            report(line)
+    else:
+        sizes = {name: None if name in upstream else 1 for name in scenario.services}
+        settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
+        producer = Ensembles(sizes, upstream=upstream, settings=settings)
+    return ClusterDescription([producer], timeout=max(120.0, scenario.timeout))
+
+
+def _jobs(scenario: Scenario, arguments: argparse.Namespace) -> int:
     """Return the number of jobs. Most of a run is waiting, but runs that share servers or ports cannot overlap."""
-    names = ("compose", "upstream", "reset", "port", "port_base", "standard_ports")
-    shared = [name for name in names if getattr(arguments, name)]
+    is_shared = scenario.compose or arguments.upstream or arguments.reset
     if arguments.jobs is None:
-        return 1 if shared else min(8, 2 * syscalls.cpu_count())
+        return 1 if is_shared or arguments.replay else min(8, 2 * syscalls.cpu_count())
     if arguments.jobs < 1:
         raise UsageError(f"--jobs: expected at least 1, found {arguments.jobs}")
-    if arguments.jobs > 1 and shared:
-        raise UsageError(f"--jobs: with --{shared[0].replace('_', '-')}, only one run at a time is possible")
+    if arguments.jobs > 1 and is_shared:
+        raise UsageError("--jobs: with compose, --upstream or --reset, only one run at a time is possible")
     return int(arguments.jobs)
 
 
-@contextmanager
-def _cluster(
-    arguments: argparse.Namespace,
-    description: ClusterDescription,
-    stopped: Callable[[], bool],
-    warn: Callable[[str], None],
-) -> Iterator[tuple[str, Mapping[str, str]]]:
-    if arguments.reset:
-        with closing(KeptProcess(["sh", "-c", arguments.reset], os.environ)) as reset:
-            if (status := reset.run(arguments.timeout, stopped)) != 0:
-                ending = f"took longer than {arguments.timeout:g} s" if status is None else f"exited with {status}"
-                raise QuorateError(
-                    f"the command of --reset {ending}: {' '.join(failures.tail(reset.output()).split())}"
-                )
-    if arguments.data_dir:
-        os.makedirs(arguments.data_dir, exist_ok=True)
-        description = description._replace(data_dir=tempfile.mkdtemp(prefix="run-", dir=arguments.data_dir))
-    with closing(SupervisorProcess(description)) as supervisor:
-        environment = run_command.prepare(supervisor, arguments, warn)
-        with unsupported_requests.reported(supervisor.data_dir, warn):
-            yield supervisor.data_dir, environment
+def _command(arguments: argparse.Namespace) -> str:
+    words = ["quorate", "explore", arguments.scenario, *(f"--upstream={one}" for one in arguments.upstream)]
+    return shlex.join([*words, "--reset", arguments.reset] if arguments.reset else words)
+
+
+def _write_reports(arguments: argparse.Namespace, result: Result) -> None:
+    if arguments.junit_xml:
+        _write("--junit-xml", Path(arguments.junit_xml), junit.render([result]))
+    if arguments.html:
+        _write("--html", Path(arguments.html), html.render([result]))
+
+
+def _write(option: str, path: Path, content: str, mode: str = "w") -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open(mode, encoding="utf-8") as file:
+            file.write(content)
+    except OSError as error:
+        raise UsageError(f"{option} {path}: {error.strerror}") from None

@@ -1,0 +1,59 @@
+"""Starts a process with a later wall clock, through the system's libfaketime."""
+
+import glob
+import os
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from quorate.runtime.process.syscalls import read_procfs
+
+MISSING: Final = "libfaketime was not found (apt install libfaketime, or name its file in QUORATE_LIBFAKETIME)"
+_FOLDERS: Final = ("/usr/lib/*", "/usr/lib", "/usr/lib64", "/usr/local/lib", f"{glob.escape(sys.prefix)}/lib")
+
+
+def find_library() -> Path | None:
+    """Return the thread-safe variant of libfaketime, if it is installed."""
+    candidates = [os.environ.get("QUORATE_LIBFAKETIME", "")]
+    for folder in _FOLDERS:
+        candidates += sorted(glob.glob(f"{folder}/faketime/libfaketimeMT.so.1"))
+    return next((Path(name) for name in candidates if os.path.isfile(name)), None)
+
+
+class Clock:
+    """Private copies of libfaketime in ``folder``, which leave timed waits as they are.
+
+    No setting keeps the library from replacing a function, so a copy exports that function under another name.
+    """
+
+    def __init__(self, library: Path, folder: Path) -> None:
+        self._usual, self._for_librdkafka = folder / "usual.so", folder / "for-librdkafka.so"
+        # Python's time.sleep needs its monotonic deadline unchanged.
+        usual = _without(library.read_bytes(), b"clock_nanosleep")
+        self._usual.write_bytes(usual)
+        # librdkafka computes deadlines with these two for C11's cnd_timedwait, which uses the true clock.
+        self._for_librdkafka.write_bytes(_without(_without(usual, b"gettimeofday"), b"timespec_get"))
+
+    def variables(self, seconds: int, pids: Iterable[int]) -> dict[str, str]:
+        """Return the environment variables that put the clock ahead in the successor of the processes ``pids``."""
+        has_librdkafka = any("rdkafka" in read_procfs(f"{pid}/maps") for pid in pids)
+        library = self._for_librdkafka if has_librdkafka else self._usual
+        return {
+            "LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip(),
+            "FAKETIME": f"+{seconds}",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # With it, the timed waits of a JVM return at once.
+            "NO_FAKE_STAT": "1",
+        }
+
+
+def _without(library: bytes, function: bytes) -> bytes:
+    """Rename an export. Only its first letter changes, because the table of symbols shares the ends of names."""
+    return library.replace(function + b"\0", function.capitalize() + b"\0", 1)
+
+
+def remove_remains(pid: int) -> None:
+    """Delete the shared memory that libfaketime creates in the first process of a tree, and that a kill leaves."""
+    for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
+        Path("/dev/shm", name).unlink(missing_ok=True)

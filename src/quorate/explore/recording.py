@@ -1,0 +1,136 @@
+"""The runs without a fault. They show which data is allowed, where faults can hit, and how long the apps sleep."""
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import product
+from typing import Final, NamedTuple
+
+from quorate.explore import plan
+from quorate.explore.findings import ActionResult
+from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
+from quorate.explore.pool import share
+from quorate.explore.processes import ApplicationError, with_output
+from quorate.explore.scenario import Scenario
+from quorate.explore.traffic import Run
+from quorate.explore.verdict import Judge, Observation
+
+_MARGIN: Final = 1.25
+"""The factor by which a sleep may be longer than the one that was measured."""
+_VARIABLES: Final = {
+    "postgres": "DATABASE_URL",
+    "kafka": "KAFKA_BOOTSTRAP_SERVERS",
+    "redis": "REDIS_URL",
+    "zookeeper": "ZOOKEEPER_HOSTS",
+    "consul": "CONSUL_HTTP_ADDR",
+}
+
+
+class Recording(NamedTuple):
+    """A serial run."""
+
+    actions: tuple[str, ...]
+    run: Run
+    observation: Observation
+
+
+class Baseline(NamedTuple):
+    """What the recordings have shown."""
+
+    judge: Judge
+    experiments: list[plan.Experiment]
+    notes: list[str]
+
+
+async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
+    """Record the idle application, each action twice, and each pair. This also sets ``quiet`` in the jobs.
+
+    Raises:
+        QuorateError: An action or the check fails, the apps bypass the proxies, or the data differs between runs.
+    """
+    singles: list[tuple[str, ...]] = [(name,) for name in scenario.actions]
+    recordings = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT))
+    _require_traffic(scenario, jobs)
+    quiet = scenario.quiet or _measured_quiet(jobs[0], recordings)
+    for job in jobs:
+        job.quiet = quiet
+    rivals = list(scenario.actions) if scenario.races else []
+    recordings += await share(jobs, [*product(rivals, repeat=2), *singles, ()], partial(_record, quiet=quiet))
+    judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept)
+
+    steps = {name: _common_steps(name, recordings) for name in scenario.actions}
+    if not any(steps.values()):
+        raise ApplicationError(
+            "no action made an app write anything, so there is nothing to give a fault to. Actions get no faults: "
+            "the code to search belongs under [apps]. If an app sleeps before it works, set quiet to that time"
+        )
+    # Kafka gives a partition to one consumer, so a second one would only wait.
+    application = jobs[0].application
+    workers = [
+        name for name in application.seconds if scenario.races and not application.instances[name].tap.is_consumer
+    ]
+    notes = [f"The action {name} made no app write, so it got no fault." for name in steps if not steps[name]]
+    writers = {step.point.process for some in steps.values() for step in some}
+    notes += [
+        f"The app {name} wrote nothing, so it got no fault." for name in application.instances if name not in writers
+    ]
+    return Baseline(judge, plan.experiments(steps, rivals, workers), [*notes, *judge.notes])
+
+
+async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording:
+    run = await job.begin()
+    results: list[ActionResult] = []
+    for name in actions:
+        failure = await job.act(name, quiet)
+        if failure and not results:
+            raise ApplicationError(
+                _with_apps(job, f"each action must succeed alone and without a fault, but {failure}")
+            )
+        results.append(ActionResult(name, not failure))
+    await job.application.rest(quiet)
+    observation = await job.observe(results)
+    if failure := await job.check():
+        raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
+    return Recording(actions, run, observation)
+
+
+def _with_apps(job: Job, message: str) -> str:
+    """Append the output of the apps, which usually has the reason for a failure."""
+    for name, instance in job.application.instances.items():
+        if output := instance.process.output():
+            message += "\n" + with_output(f"apps.{name} was running", output)
+    return message
+
+
+def _require_traffic(scenario: Scenario, jobs: Sequence[Job]) -> None:
+    """Raise ApplicationError if a service or a worker has no requests, because its faults would silently be missing."""
+    used: dict[str, set[str]] = {app.name: set() for app in scenario.apps}
+    for job in jobs:
+        for name, instance in job.application.instances.items():
+            used[name] |= instance.tap.services
+    for service in scenario.services:
+        if not any(service in services for services in used.values()):
+            problem = (
+                f"no app sent a request to {service} through the search's proxy. Make the apps read "
+                f"${_VARIABLES[service]}, pass it on under [env], or remove {service} from services"
+            )
+            raise ApplicationError(_with_apps(jobs[0], problem))
+    for app in scenario.apps:
+        if not app.is_server and not used[app.name]:
+            variables = ", ".join(f"${_VARIABLES[service]}" for service in jobs[0].servers.addresses)
+            problem = f"apps.{app.name} sent no request through the search's proxy, expected it to use {variables}"
+            raise ApplicationError(_with_apps(jobs[0], problem))
+
+
+def _measured_quiet(job: Job, recordings: Sequence[Recording]) -> float:
+    """Return a silence that is longer than the sleeps amid the work. A recording shows only a part of a poller's."""
+    sleeps = [one.run.longest_pause for one in recordings]
+    writers = {step.point.process for one in recordings for step in one.run.steps}
+    sleeps += [job.poll_interval(process) for process in writers]
+    return QUIET_MIN + _MARGIN * max(sleeps)
+
+
+def _common_steps(action: str, recordings: Sequence[Recording]) -> list[plan.Step]:
+    """Return the steps that both recordings of an action have. The others come from timers, or from a first use."""
+    first, second = (one.run.steps for one in recordings if one.actions == (action,))
+    repeated = {(step.point, step.occurrence) for step in second}
+    return [step for step in first if (step.point, step.occurrence) in repeated]

@@ -1,0 +1,276 @@
+"""A scenario: the TOML file that says how to start an application, and what its users do.
+
+``TEMPLATE`` explains every key. All commands run in a shell, in the folder of the file.
+"""
+
+import difflib
+import math
+import re
+import tomllib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate.errors import UsageError
+
+SERVICES: Final = ("postgres", "kafka", "redis", "zookeeper", "consul")
+_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
+_PORT: Final = re.compile(r"\$PORT\b|\$\{PORT\b")
+_ROUTE: Final = re.compile(r"([A-Z]+|\*) +(/\S*)")
+_TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,3}))?", re.ASCII)
+_TAKEN_VARIABLES: Final = ("PATH", "HOME", "PORT", "USER", "SHELL", "DATABASE_URL", "REDIS_URL", "HTTP_URL")
+
+TEMPLATE: Final = """\
+# A scenario for `quorate explore`. Commands run in a shell, in the folder of this file. They get
+# DATABASE_URL, libpq's variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL and HTTP_URL.
+
+services = ["postgres"]  # also kafka, redis, zookeeper and consul
+# compose = "compose.yaml"  # take the servers from this file instead
+# topics = ["orders", "payments:3"]
+
+schema = "python manage.py migrate"  # runs before the apps start
+# setup = "curl -fsS -XPOST $WEB/orders"  # runs after that; each run starts from its data
+# check = "python invariants.py"  # your own invariant: any exit status but 0 is a finding
+
+# retry = ["pay"]  # the actions that a caller repeats after a failure, or true for all
+# races = false  # do not run two actions, or two copies of a worker, at once
+# later = true  # advance the clock before reporting (default: if libfaketime is installed)
+# quiet = 1.5  # the longest sleep of the apps amid their work, in seconds (default: measured)
+# timeout = 120  # the seconds that a start or a command may take
+# ignore = ["audit_log", "jobs.attempts"]  # tables, columns and keys that are not compared
+# accept = []  # harmless differences; each finding prints its line
+
+# The search starts, kills and restarts these. One that uses $PORT is a server: $WEB is the URL of `web`.
+[apps]
+web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
+# worker = "celery -A shop worker"
+
+# Actions get no faults. Exit status 0 means that the caller was told of success.
+[actions]
+pay = "curl -fsS -XPOST $WEB/orders/1/pay"
+cancel = "curl -fsS -XPOST $WEB/orders/1/cancel"
+
+# Further variables for all commands.
+# [env]
+# CELERY_BROKER_URL = "$REDIS_URL"
+# PAYMENTS_API = "$HTTP_URL/v1"
+
+# HTTP_URL records the calls to other services, and responds with status 200 by default.
+# [http]
+# "POST /v1/charges*" = { status = 201, body = '{"paid": true}' }
+# fake = "python fake_payments.py $PORT"  # or let your own program respond
+"""
+
+
+class App(NamedTuple):
+    """A long-running process of the application."""
+
+    name: str
+    command: str
+    is_server: bool
+    """Whether it listens on ``$PORT``."""
+
+    @property
+    def variable(self) -> str:
+        """The variable that has a server's URL."""
+        return self.name.upper().replace("-", "_")
+
+
+class Route(NamedTuple):
+    """The response to the outgoing HTTP calls that match two shell patterns."""
+
+    method: str
+    path: str
+    status: int
+    body: str
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """The checked content of a file. A command that the file lacks is empty."""
+
+    path: Path
+    services: Sequence[str]
+    compose: str
+    topics: Mapping[str, int]
+    """The number of partitions of each topic."""
+    schema: str
+    setup: str
+    check: str
+    apps: Sequence[App]
+    actions: Mapping[str, str]
+    retry: Collection[str]
+    races: bool
+    later: bool | None
+    quiet: float | None
+    timeout: float
+    ignore: Sequence[str]
+    accept: Sequence[str]
+    env: Mapping[str, str]
+    routes: Sequence[Route]
+    fake: str
+
+    @property
+    def folder(self) -> Path:
+        return self.path.absolute().parent
+
+
+class _Table:
+    """A TOML table whose errors name the file and the key."""
+
+    def __init__(self, where: str, values: Mapping[str, object]) -> None:
+        self.values = values
+        self._where = where
+
+    def error(self, key: str, expected: str, found: object = None) -> UsageError:
+        found = self.values.get(key) if found is None else found
+        shown = "nothing" if found is None else repr(found)
+        return UsageError(f"{self._where}{key}: expected {expected}, found {shown}")
+
+    def allow_only(self, known: Collection[str]) -> None:
+        for key in self.values:
+            if key not in known:
+                expected = difflib.get_close_matches(key, known, 1) or known
+                raise UsageError(f"{self._where}{key}: unknown key, expected {', '.join(expected)}")
+
+    def table(self, key: str) -> "_Table":
+        value = self.values.get(key, {})
+        if not isinstance(value, dict):
+            raise self.error(key, "a table")
+        return _Table(f"{self._where}{key}.", value)
+
+    def text(self, key: str, expected: str = "a shell command in a string") -> str:
+        value = self.values.get(key, "")
+        if not isinstance(value, str) or "\0" in value:
+            raise self.error(key, expected)
+        return value
+
+    def texts(self, key: str) -> list[str]:
+        value = self.values.get(key, [])
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+            raise self.error(key, "a list of strings")
+        return list(dict.fromkeys(value))
+
+    def choices(self, key: str, known: Collection[str]) -> list[str]:
+        chosen = self.texts(key)
+        for name in chosen:
+            if name not in known:
+                raise self.error(key, f"some of {', '.join(known)}", name)
+        return chosen
+
+    def flag(self, key: str) -> bool | None:
+        value = self.values.get(key)
+        if value is not None and not isinstance(value, bool):
+            raise self.error(key, "true or false")
+        return value
+
+    def seconds(self, key: str) -> float | None:
+        value = self.values.get(key)
+        if value is None:
+            return None
+        if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
+            raise self.error(key, "a positive number of seconds")
+        return float(value)
+
+
+_KEYS: Final = (
+    *("services", "compose", "topics", "schema", "setup", "check", "retry", "races", "later", "quiet", "timeout"),
+    *("ignore", "accept", "apps", "actions", "env", "http"),
+)
+
+
+def load(path: Path) -> Scenario:
+    """Read a scenario. Raises UsageError, which names the key and what was expected."""
+    try:
+        top = _Table(f"{path}: ", tomllib.loads(path.read_text(encoding="utf-8-sig")))
+    except OSError as error:
+        raise UsageError(f"{path}: {error.strerror}; `quorate explore --init` writes a scenario") from None
+    except ValueError as error:
+        raise UsageError(f"{path}: expected a scenario in TOML: {error}") from None
+    top.allow_only(_KEYS)
+    services = top.choices("services", SERVICES)
+    compose = top.text("compose", "the path of a Compose file")
+    if bool(services) == bool(compose):
+        raise top.error("services", f"either some of {', '.join(SERVICES)}, or the key compose")
+    if top.texts("topics") and services and "kafka" not in services:
+        raise top.error("services", "kafka, because there are topics")
+    actions = _commands(top, "actions")
+    if isinstance(top.values.get("retry"), bool):
+        retry = list(actions) if top.flag("retry") else []
+    else:
+        retry = top.choices("retry", actions)
+    http = top.table("http")
+    if (fake := http.text("fake")) and not _PORT.search(fake):
+        raise http.error("fake", "a command that listens on $PORT")
+    return Scenario(
+        path=path,
+        services=services,
+        compose=compose,
+        topics=_topics(top),
+        schema=top.text("schema"),
+        setup=top.text("setup"),
+        check=top.text("check"),
+        apps=_apps(top),
+        actions=actions,
+        retry=retry,
+        races=top.flag("races") is not False,
+        later=top.flag("later"),
+        quiet=top.seconds("quiet"),
+        timeout=top.seconds("timeout") or 120.0,
+        ignore=top.texts("ignore"),
+        accept=top.texts("accept"),
+        env=_variables(top.table("env")),
+        routes=[_route(http, key) for key in http.values if key != "fake"],
+        fake=fake,
+    )
+
+
+def _commands(top: _Table, key: str) -> dict[str, str]:
+    table = top.table(key)
+    if not table.values:
+        raise top.error(key, 'a table with at least one line such as name = "command"')
+    for name, value in table.values.items():
+        # A line that is appended to the file lands in its last table.
+        if name in ("schema", "setup", "check") or (name in _KEYS and not isinstance(value, str)):
+            raise table.error(name, "this key above the first table, or another name")
+        if not _NAME.fullmatch(name):
+            raise table.error(name, "a name of letters, digits, _ and -", name)
+        if not table.text(name).strip():
+            raise table.error(name, "a shell command")
+    return {name: table.text(name) for name in table.values}
+
+
+def _apps(top: _Table) -> list[App]:
+    apps = [App(name, command, bool(_PORT.search(command))) for name, command in _commands(top, "apps").items()]
+    for app in apps:
+        if app.is_server and app.variable in _TAKEN_VARIABLES:
+            raise top.table("apps").error(app.name, f"a name that does not replace ${app.variable}", app.name)
+    return apps
+
+
+def _topics(top: _Table) -> dict[str, int]:
+    topics = {}
+    for text in top.texts("topics"):
+        if (match := _TOPIC.fullmatch(text)) is None:
+            raise top.error("topics", "NAME or NAME:PARTITIONS", text)
+        topics[match[1]] = int(match[2] or 1)
+    return topics
+
+
+def _variables(table: _Table) -> dict[str, str]:
+    for name in table.values:
+        if not name.isidentifier():
+            raise table.error(name, "the name of an environment variable", name)
+    return {name: table.text(name, "a string") for name in table.values}
+
+
+def _route(http: _Table, key: str) -> Route:
+    if (match := _ROUTE.fullmatch(key)) is None:
+        raise http.error(key, 'the key fake, or a method and a path such as "POST /charges"', key)
+    response = http.table(key)
+    response.allow_only(("status", "body"))
+    status = response.values.get("status", 200)
+    if not isinstance(status, int) or not 200 <= status <= 599:
+        raise response.error("status", "a number from 200 to 599")
+    return Route(match[1], match[2], status, response.text("body", "a string"))

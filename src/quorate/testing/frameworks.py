@@ -1,0 +1,42 @@
+"""The environment variables from which frameworks take the addresses of servers."""
+
+import os
+from collections.abc import Mapping
+from typing import Final
+
+_EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
+
+
+def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the addresses under the names of Spring Boot 3 and later, and of Quarkus.
+
+    Quarkus reads ``KAFKA_BOOTSTRAP_SERVERS`` itself, and starts no Dev Service for a server whose address it has.
+    """
+    found = {}
+    if hosts := variables.get("KAFKA_BOOTSTRAP_SERVERS"):
+        found["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = hosts
+    if hosts := variables.get("ZOOKEEPER_HOSTS"):
+        found["SPRING_CLOUD_ZOOKEEPER_CONNECT_STRING"] = found["QUARKUS_ZOOKEEPER_SESSION_CONNECTION_STRING"] = hosts
+    if url := variables.get("CONSUL_HTTP_ADDR"):
+        found["SPRING_CLOUD_CONSUL_SCHEME"], _, agent = url.partition("://")
+        found["SPRING_CLOUD_CONSUL_HOST"], _, found["SPRING_CLOUD_CONSUL_PORT"] = agent.rpartition(":")
+        found["QUARKUS_CONSUL_CONFIG_AGENT_HOST_PORT"] = agent
+    if _EUREKA in variables and "SPRING_APPLICATION_JSON" not in os.environ:
+        # defaultZone is a key of a map, and Spring lowercases a key that it finds only in a variable's name.
+        found["SPRING_APPLICATION_JSON"] = f'{{"eureka.client.service-url.defaultZone": "${{{_EUREKA}}}"}}'
+    if "PGHOST" in variables:
+        url = "jdbc:postgresql://{PGHOST}:{PGPORT}/{PGDATABASE}".format_map(variables)
+        found["SPRING_DATASOURCE_URL"] = url
+        found["SPRING_DATASOURCE_USERNAME"] = variables["PGUSER"]
+        found["SPRING_DATASOURCE_PASSWORD"] = variables["PGPASSWORD"]
+    scheme = "rediss" if "REDIS_CA_FILE" in variables else "redis"
+    if master := variables.get("REDIS_HOSTS", "").partition(",")[0]:
+        found["SPRING_DATA_REDIS_HOST"], _, found["SPRING_DATA_REDIS_PORT"] = master.rpartition(":")
+        found["QUARKUS_REDIS_HOSTS"] = f"{scheme}://{master}"
+    if hosts := variables.get("REDIS_SENTINEL_HOSTS"):
+        name = variables["REDIS_SENTINEL_MASTER"]
+        found["SPRING_DATA_REDIS_SENTINEL_MASTER"] = found["QUARKUS_REDIS_MASTER_NAME"] = name
+        found["SPRING_DATA_REDIS_SENTINEL_NODES"] = hosts
+        found["QUARKUS_REDIS_CLIENT_TYPE"] = "sentinel"
+        found["QUARKUS_REDIS_HOSTS"] = ",".join(f"{scheme}://{host}" for host in hosts.split(","))
+    return found
