@@ -29,6 +29,8 @@ _TIME: Final = r"""
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|{_TIME}", re.VERBOSE)
 """One pattern, so that digits inside an id are never taken for a time. Times cannot be learned like random values,
 because two recordings may run in the same second."""
+_TOKEN_LENGTH_MIN: Final = 12
+"""A random value of this length is unique, so it can be replaced wherever it occurs. A number such as 7 is not."""
 _SEPARATOR: Final = re.compile(r"([:/. ])")
 
 
@@ -76,7 +78,7 @@ class Masks:
         self._random_names: list[re.Pattern[str]] = []
         self._seed = seed
         self._seed_ids = {id: id for entry in seed for id in _ids_of(entry)}
-        self._seed_values: dict[tuple[str, str], str] = {}
+        self._seed_values: dict[str, str] = {}
         self._known_seeds = [seed]
         self._cache: dict[Entry, Entry] = {}
         """Most entries are those of the seed, in every run."""
@@ -110,7 +112,7 @@ class Masks:
         return (timeless.resource, *sorted(values))
 
     def _mask(self, entry: Entry) -> Entry:
-        translated = {name: self._seed_values.get((name, value), value) for name, value in entry.fields.items()}
+        translated = {name: self._seed_values.get(value, value) for name, value in entry.fields.items()}
         masked = _masked(replace(entry, fields=translated), lambda id: self._seed_ids.get(id, NEW_ID))
         resource = masked.resource
         for pattern in self._random_names:
@@ -153,8 +155,12 @@ class Masks:
             for own_id, twin_id in zip(_ids_of(entry), _ids_of(twin), strict=False):
                 self._seed_ids.setdefault(own_id, twin_id)
             for name in entry.fields.keys() & twin.fields.keys():
-                if shape.fields.get(name) != twin_shape.fields.get(name):
-                    self._seed_values[name, entry.fields[name]] = twin.fields[name]
+                if shape.fields.get(name) == twin_shape.fields.get(name):
+                    continue
+                if len(entry.fields[name]) >= _TOKEN_LENGTH_MIN:
+                    self._seed_values[entry.fields[name]] = twin.fields[name]
+                else:
+                    self.unstable.add((self._mask(twin).resource, name))
 
     def learn_names(self, one: Sequence[Entry], other: Sequence[Entry]) -> None:
         """Learn the random part of names, such as ``session:V1StGXR8``, from two runs of the same actions."""

@@ -1,7 +1,6 @@
-"""Rules as text for users: in forms that they can paste into a test, and in the message that one never fired."""
+"""Rules as text for users: in a form that they can paste into a test, and in the message that one never fired."""
 
 import json
-import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from difflib import SequenceMatcher
@@ -17,20 +16,13 @@ _REQUESTS_SHOWN: Final = 8
 _WIDTH: Final = 160
 
 
-def render(fields: Mapping[str, object], fixture: str = "") -> str:
-    """Return the call on a pytest ``fixture``, or else the shell command, that adds a rule with these fields."""
+def render(fields: Mapping[str, object], fixture: str) -> str:
+    """Return the call on a pytest ``fixture`` that adds a rule with these fields."""
     stated = {name: value for name, value in fields.items() if value not in (None, "", _DEFAULTS.get(name))}
-    service, action, operation = (str(stated[name]) for name in ("service", "action", "operation"))
-    options = {name: value for name, value in stated.items() if name not in ("service", "action", "operation")}
-    if fixture:
-        arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
-        arguments += [f"{name}={_literal(value)}" for name, value in options.items() if name not in _POSITIONAL]
-        return f"{fixture}.faults.{action}({', '.join(arguments)})"
-    words = ["quorate", "fault", "add", service, action, operation]
-    for name, value in options.items():
-        option = f"--{name.replace('_', '-')}"
-        words += [option] if value is True else [f"{option}={value}"] if str(value)[0] == "-" else [option, str(value)]
-    return shlex.join(words)
+    keywords = [name for name in stated if name not in ("service", "action", *_POSITIONAL)]
+    arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
+    arguments += [f"{name}={_literal(stated[name])}" for name in keywords]
+    return f"{fixture}.faults.{stated['action']}({', '.join(arguments)})"
 
 
 def _literal(value: object) -> str:

@@ -1,7 +1,6 @@
 """Faults per request, through the fixtures, ``quorate fault`` and HTTP."""
 
 import json
-import shlex
 import shutil
 import socket
 import subprocess
@@ -420,13 +419,12 @@ def test_a_rule_that_never_fired_shows_the_nearest_requests(
         {"action": "expire", "operation": "OffsetCommit", "client": "a b", "skip": 1, "times": 0, "error": ""},
     ],
 )
-def test_the_printed_forms_add_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
+def test_the_printed_form_adds_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
     control, rule = cluster._running().control, {"service": "kafka", **fields}
     control.add_rule(service="kafka", **fields)
     eval(render(rule, "kafka"), {"kafka": cluster.kafka})
-    assert main(["fault", "--data-dir", cluster.data_dir, *shlex.split(render(rule))[2:]]) == 0
-    first, *others = (row["rule"] for row in control.remove_rules())
-    assert others == [first] * 2
+    first, second = (row["rule"] for row in control.remove_rules())
+    assert first == second
 
 
 def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:

@@ -100,9 +100,15 @@ def test_a_varying_number_of_rows_is_an_error() -> None:
         Judge([], [run("add", row("log")), run("add")], ignore=["old"])
 
 
+def test_a_random_number_in_the_seed_hides_no_other_difference() -> None:
+    seed, other = [row("dice", value=1)], [row("dice", value=2)]
+    judge = Judge(seed, [run("add", *seed, row("sum", value=1)), run("", *other)._replace(seed=other)])
+    assert signature(judge, run("add", *other, row("sum", value=2))._replace(seed=other)) == "changed sum.value"
+
+
 def test_the_seeds_of_two_jobs_are_equated() -> None:
-    seed = [row("users", id=A, salt="a"), row("users", id=B, salt="b")]
-    other = [row("users", id=D, salt="d"), row("users", id=C, salt="c")]
+    seed = [row("users", id=A, salt="a" * 20), row("users", id=B, salt="b" * 20)]
+    other = [row("users", id=D, salt="d" * 20), row("users", id=C, salt="c" * 20)]
     judge = Judge(seed, [run("add", *seed, row("orders", user=A))])
     assert signature(judge, run("add", *other, row("orders", user=D))._replace(seed=other)) is None
     assert signature(judge, run("add", *other, row("orders", user=C))._replace(seed=other)) == "changed orders.user"
