@@ -35,7 +35,7 @@ _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(rf"(\w+)\.({KEY})=({VALUE})", re.ASCII)
 _PORT_MAX = 65536 - MAX_NODES
-_PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel")
+_PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel", "postgres", "http")
 
 
 class ReplaceServices(argparse.Action):
@@ -223,6 +223,8 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
         named[service] = count or named.get(service)
         needed |= dict.fromkeys(others, count)
     found = {**needed, **named}
+    if "http" in found and "http" not in proxied:
+        raise UsageError("--services: http stands for a server of yours; name it with --upstream http=HOST:PORT")
     for name in proxied:
         if found.get(name):
             raise UsageError(f"--services: {name} is upstream, so its number of members cannot be chosen")

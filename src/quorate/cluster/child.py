@@ -48,7 +48,7 @@ class Child:
         self.name = member.name
         self.launch = launch
         """Starts the member's command."""
-        if member.service == "postgres":
+        if member.service == "postgres" and not member.upstream:
             from quorate.cluster import postgres_process
 
             self.launch = postgres_process.launch

@@ -227,7 +227,9 @@ class ControlServer:
         if self.faults.rules is None:
             from quorate.faults.rule_book import RuleBook
 
-            self.faults.rules = RuleBook(self._folder, self._services, self._access.upstream, self._owner)
+            # The PostgreSQL of a compose file has no proxy.
+            intercepted = [child.member.service for child in self._children if child.ours or child.member.proxy]
+            self.faults.rules = RuleBook(self._folder, intercepted, self._access.upstream, self._owner)
         return self.faults.rules
 
     def _broadcast(self, result: object = True) -> Completion:

@@ -183,7 +183,7 @@ class _Server:
 
     def _preload(self, services: list[str]) -> None:
         for name in services:
-            if name == "postgres":
+            if name in ("postgres", "http"):
                 continue  # None of its processes is forked.
             if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
                 for module in ("runtime.net.faults", "faults.injector", "ensembles.trial", *_MODULES.get(name, ())):

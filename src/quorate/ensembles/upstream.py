@@ -14,7 +14,7 @@ from typing import Final
 from quorate.cluster import launcher
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.services import HOST, SERVICES
+from quorate.cluster.services import HOST, SERVICES, http, postgres
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -28,6 +28,8 @@ _QUESTIONS: Final = {
     "consul": (b"GET /v1/status/leader HTTP/1.0\r\nUser-Agent: quorate\r\n\r\n", rb"\AHTTP/1\.. (200|403|500) "),
     "redis": (command("INFO", "server"), rb"_mode:standalone"),
     "sentinel": (command("INFO", "server"), rb"_mode:sentinel"),
+    "postgres": (postgres.SERVICE.probes[0].request, rb"\A[RE]\0\0"),
+    "http": (http.PROBE, rb"\AHTTP/1\."),
 }
 """For each service, a request, and a pattern that its response has."""
 _RESP_LOGIN: Final = {"password": "REDIS_PASSWORD"}
@@ -37,6 +39,8 @@ _LOGINS: Final = {
     "consul": {"token": "CONSUL_HTTP_TOKEN"},
     "redis": _RESP_LOGIN,
     "sentinel": _RESP_LOGIN,
+    "postgres": {"user": "PGUSER", "password": "PGPASSWORD", "database": "PGDATABASE"},
+    "http": {},
 }
 """The variables from which Quorate's helpers take their credentials. They are those that ``quorate run`` sets."""
 _MASTER: Final = re.compile(rb"^master\d+:name=([^,]*),status=[^,]*,address=([^,]*):(\d+)", re.MULTILINE)
@@ -64,6 +68,9 @@ class Upstream:
             key = SERVICES[name].endpoints[name]
             port = folder.ports[name][0][key]
             login = {field: value for field, variable in _LOGINS[name].items() if (value := os.getenv(variable))}
+            if name == "postgres":
+                user = login.get("user", postgres.USER)
+                login = {"user": user, "password": "", "database": user, **login}
             proxy = MemberSpec(
                 name,
                 1,

@@ -12,7 +12,7 @@ from quorate.explore.stores.messages import MessageStore
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
 from quorate.faults.director import Director, Exchange
-from quorate.faults.request import Outcome
+from quorate.faults.request import RequestOutcome
 
 _READS_MAX: Final = 3
 """A read that is repeated more often with no effect in between is a poll, even if the idle application sent none."""
@@ -26,7 +26,7 @@ class Signature(NamedTuple):
     """A request and the form of its response."""
 
     point: Point
-    outcome: Outcome
+    outcome: RequestOutcome
 
 
 @dataclass
@@ -95,7 +95,7 @@ class Traffic:
             return self._fault(point, self.run.occurrences[point] + 1, exchange, at_response=False)
         return None
 
-    def after(self, sender: str, point: Point, exchange: Exchange, outcome: Outcome) -> kinds.Fault | None:
+    def after(self, sender: str, point: Point, exchange: Exchange, outcome: RequestOutcome) -> kinds.Fault | None:
         self.pending.pop(exchange, None)
         if not self._is_work(Signature(point, outcome)):
             self.has_polled = True
@@ -185,7 +185,7 @@ class Tap(Director):
             self.is_consumer = True
         return self._traffic.before(point, exchange)
 
-    def answered(self, exchange: Exchange, outcome: Outcome) -> kinds.Fault | None:
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> kinds.Fault | None:
         if exchange.service == "kafka":
             self.groups.note(exchange.request)
         if exchange.request.operation == "OffsetCommit":

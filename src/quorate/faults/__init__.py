@@ -8,13 +8,27 @@ A member imports these modules only in a cluster that was started with ``--fault
 
 from typing import Final
 
-SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis")
+SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis", "postgres", "http")
 """The services that rules can name."""
 ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "delay_response", "crash", "kill_client", "expire")
-SELECTORS: Final = ("topic", "partition", "group", "path", "key", "query", "client")
+SELECTORS: Final = (
+    "topic",
+    "partition",
+    "group",
+    "path",
+    "key",
+    "query",
+    "table",
+    "function",
+    "script",
+    "command",
+    "client",
+)
 FIELDS: Final = (
     *("service", "action", "operation", *SELECTORS),
     *("skip", "times", "error", "ms", "after_commit", "ancestor", "application"),
 )
 HELPER: Final = "quorate-helper"
 """The client name of Quorate's own helpers and probes, whose requests are not the application's."""
+NO_OP_PATH: Final = b"/quorate-no-op"
+"""The path of the HTTP requests that must have no effect."""

@@ -8,7 +8,7 @@ from re import Pattern
 from typing import Any, Final, Generic, TypeVar
 
 from quorate.errors import QuorateError
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 
 MALFORMED: Final = (QuorateError, struct.error, ValueError, LookupError)
 """The errors that an adapter may raise for bytes that it cannot parse. Such bytes pass unchanged."""
@@ -65,8 +65,12 @@ class Adapter(ABC, Generic[R]):
         """Return the ``Request.id`` that a message responds to, or None if it is not a response."""
         return message[4:8]
 
+    def unsolicited(self, response: bytes) -> bytes:
+        """Return the notifications within a response. The client gets them even if the response is not for it."""
+        return b""
+
     @abstractmethod
-    def outcome(self, request: R, response: bytes) -> Outcome:
+    def outcome(self, request: R, response: bytes) -> RequestOutcome:
         """Return what the server's response says."""
 
     @abstractmethod
@@ -92,7 +96,7 @@ AnyAdapter = Adapter[Any]
 
 @dataclass(frozen=True, kw_only=True)
 class Protocol:
-    """What rules may say about a service, and how its connections are read."""
+    """A service's adapters, and the names that its rules may use."""
 
     adapters: Callable[[], Callable[[], AnyAdapter]]
     """Returns a factory of adapters. These share what they learn from the servers."""

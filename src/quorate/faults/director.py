@@ -5,18 +5,17 @@ The supervisor's rules are one director (``injector``), and the search for bugs 
     proxy = Proxy(AsyncioEnvironment(...), director)
     host, port = proxy.listen("postgres", [("127.0.0.1", 5432)])
 
-Each ``arrived`` is followed by exactly one ``answered`` or ``abandoned``. The faults are in ``kinds``.
+Each ``arrived`` is followed by exactly one ``responded`` or ``abandoned``. The faults are in ``kinds``.
 """
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from quorate.faults.request import Outcome, Request
-
-if TYPE_CHECKING:
-    from quorate.faults.clients import Sender
-    from quorate.faults.kinds import Fault
+from quorate.faults.adapter import AnyAdapter
+from quorate.faults.clients import Sender, Sessions
+from quorate.faults.request import Request, RequestOutcome
 
 
 @dataclass(slots=True, eq=False)
@@ -25,7 +24,7 @@ class Exchange:
 
     service: str
     request: Request
-    sender: "Sender"
+    sender: Sender
     """The client's connection. It is the same object for all requests on that connection."""
     can_fault: bool = True
     """False if a fault would be ignored now: the request is too large, or its connection is already being closed."""
@@ -35,10 +34,42 @@ class Exchange:
     """For the director: the name of the fault that has hit it."""
     marked: bool = False
     """Whether the response that ends it is that of a no-op."""
-    refusal: "Fault | None" = None
+    stopped_by: "Fault | None" = None
     """The fault that has kept the request from the server, and acts at the response to the no-op."""
     then: Callable[[], None] | None = None
     """The interceptor's next step after the response."""
+
+
+class Link(Protocol):
+    """The steps that a fault can take on a connection. ``interceptor.Interceptor`` implements and explains them."""
+
+    loop: asyncio.AbstractEventLoop
+    adapter: AnyAdapter
+
+    def wait(self) -> None: ...
+    def stop_reading(self) -> None: ...
+    def proceed(self, first: bytes = b"") -> None: ...
+    def mark(self, exchange: Exchange) -> bytes: ...
+    def end_sessions(self, sessions: Sessions, then: Callable[[], None]) -> bytes: ...
+    def replace_response(self, exchange: Exchange, error: str, response: bytes) -> None: ...
+    def hold_output(self) -> bool: ...
+    def release_output(self) -> None: ...
+    def silence(self) -> None: ...
+    def drain(self) -> None: ...
+    def close(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+class Fault:
+    """A fault for one request."""
+
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
+        """Act on a request, and return the bytes that the server gets now."""
+        raise TypeError(f"{type(self).__name__} acts only on a response")
+
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
+        """Act on a response, which the client gets unless this prevents it."""
+        raise TypeError(f"{type(self).__name__} acts only on a request")
 
 
 class Director:
@@ -47,11 +78,11 @@ class Director:
     armed = True
     """False while no request can get a fault. The server then gets each part of a request as soon as it arrives."""
 
-    def arrived(self, exchange: Exchange) -> "Fault | None":
+    def arrived(self, exchange: Exchange) -> Fault | None:
         """Return the fault that hits a request before the server gets it."""
         return None
 
-    def answered(self, exchange: Exchange, outcome: Outcome) -> "Fault | None":
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         """Return the fault that hits an executed request before the client gets the response.
 
         A request that has no response, such as Produce with acks=0, counts as answered when it is passed on. It can
@@ -68,6 +99,6 @@ class Director:
     def flush(self) -> None:
         """Make the notes visible to other processes. This is called before any bytes are passed on."""
 
-    def was_killed(self, sender: "Sender") -> bool:
+    def was_killed(self, sender: Sender) -> bool:
         """Return whether the client of a closing connection was killed. Its sessions and memberships are then ended."""
         return False

@@ -17,7 +17,8 @@ Route = Callable[[str, str, int], Address]
 class Rewriter:
     """Changes the bytes of one connection. This class passes them as they are.
 
-    Both methods take any piece of the stream, and return the bytes to send now. They raise RemoteProtocolError.
+    ``request`` and ``response`` take any piece of the stream, and return the bytes to send now. They raise
+    RemoteProtocolError.
     """
 
     def request(self, data: bytes) -> bytes:
@@ -25,6 +26,10 @@ class Rewriter:
 
     def response(self, data: bytes) -> bytes:
         return data
+
+    def reply(self) -> bytes:
+        """Return the rewriter's own response to the bytes that ``request`` has kept from the server."""
+        return b""
 
 
 class Forwarder:
@@ -48,6 +53,8 @@ class Forwarder:
 
     def received(self, data: bytes) -> None:
         data = self._rewriter.request(data)
+        if self._client is not None and (reply := self._rewriter.reply()):
+            self._client.write(reply)
         if self._server is None:
             self._early += data
         elif data:

@@ -12,10 +12,10 @@ from typing import Any
 from quorate.common.environment import Handler
 from quorate.faults.adapter import AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender
-from quorate.faults.director import Director, Exchange
+from quorate.faults.director import Director, Exchange, Fault
 from quorate.faults.interceptor import Interceptor
-from quorate.faults.kinds import KINDS, AwaitResponse, Fault
-from quorate.faults.request import Outcome
+from quorate.faults.kinds import KINDS, AwaitResponse
+from quorate.faults.request import RequestOutcome
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, refund
 from quorate.runtime.net.asyncio_environment import Interception
@@ -67,7 +67,7 @@ class Injector(Director):
             self._note(rule, exchange)
         return AwaitResponse(alone=not rule.error)
 
-    def answered(self, exchange: Exchange, outcome: Outcome) -> Fault | None:
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         if exchange.request.write and not outcome.effect:
             self._log.mark_ineffective(exchange.number)
         rule = self._deferred.pop(exchange, None)

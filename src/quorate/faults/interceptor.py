@@ -21,7 +21,7 @@ from quorate.faults.adapter import MALFORMED, AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender, Sessions
 from quorate.faults.director import Director, Exchange
 from quorate.faults.framing import MESSAGE_MAX, Messages
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
 _WINDOW_TICK: Final = 20 * MILLISECOND
@@ -145,7 +145,7 @@ class Interceptor:
             self._pending.setdefault(request.id, deque()).append(exchange)
         elif request.operation:
             exchange.can_fault = False
-            self._director.answered(exchange, Outcome(effect=request.write))
+            self._director.responded(exchange, RequestOutcome(effect=request.write))
             self._director.delivered(exchange, "")
         return message
 
@@ -189,6 +189,8 @@ class Interceptor:
                 break
             if starts and not continues and (exchange := self._exchange_of(data)):
                 self._settle(exchange, data, pieces)
+                if self._discarding:
+                    pieces.append(self.adapter.unsolicited(data))
             if not self._discarding:
                 pieces.append(data)
         self._send_all(pieces)
@@ -211,10 +213,10 @@ class Interceptor:
         if not request.operation:
             return
         exchange.can_fault = self._state in _RESPONDING
-        error, fault = "", exchange.refusal
+        error, fault = "", exchange.stopped_by
         if fault is None:
             outcome = self._outcome(exchange, response)
-            error, fault = outcome.error, self._director.answered(exchange, outcome)
+            error, fault = outcome.error, self._director.responded(exchange, outcome)
         else:
             self._director.abandoned(exchange)
         if fault is not None and exchange.can_fault:
@@ -224,7 +226,7 @@ class Interceptor:
         if not was_replaced:
             self._note_delivery(exchange, error)
 
-    def _outcome(self, exchange: Exchange, response: bytes) -> Outcome:
+    def _outcome(self, exchange: Exchange, response: bytes) -> RequestOutcome:
         request = exchange.request
         if request.has_response:
             with suppress(*MALFORMED):
@@ -233,7 +235,7 @@ class Interceptor:
                 if request.sessions != sessions and not request.own:
                     self._sender.note(request)
                 return outcome
-        return Outcome(effect=request.write)
+        return RequestOutcome(effect=request.write)
 
     def _note_delivery(self, exchange: Exchange, error: str) -> None:
         if self._state not in _RESPONDING:

@@ -1,6 +1,6 @@
 """One class for each kind of fault.
 
-A fault that ``Director.arrived`` returns acts ``before`` the request is executed, and one that ``Director.answered``
+A fault that ``Director.arrived`` returns acts ``before`` the request is executed, and one that ``Director.responded``
 returns acts ``after``. It acts through the interceptor of the request's connection.
 """
 
@@ -8,19 +8,24 @@ import os
 import signal
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final, Self
+from typing import ClassVar, Final, Protocol, Self
 
 from quorate.faults import protocols
-from quorate.faults.director import Exchange
-from quorate.faults.rules import Rule
-
-if TYPE_CHECKING:
-    from quorate.faults.injector import Injector
-    from quorate.faults.interceptor import Interceptor
+from quorate.faults.clients import Sender
+from quorate.faults.director import Exchange, Fault, Link
+from quorate.faults.rules import RequestRules, Rule
 
 
-class Fault:
-    """A fault for one request."""
+class RuleContext(Protocol):
+    """The part of the ``injector`` that the faults of rules need."""
+
+    rules: RequestRules
+
+    def kill(self, sender: Sender, rule: Rule) -> None: ...
+
+
+class RuleFault(Fault):
+    """A fault that rules can name."""
 
     action: ClassVar[str] = ""
     """Its name in rules."""
@@ -32,7 +37,7 @@ class Fault:
     """Whether, after a request without a response, it only counts if the client is still connected."""
 
     @classmethod
-    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+    def of_rule(cls, rule: Rule, exchange: Exchange, context: RuleContext) -> Self:
         """Return the fault of a rule that fires now."""
         return cls()
 
@@ -40,14 +45,6 @@ class Fault:
     def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
         """Return whether a request that the rule selects can get this fault."""
         return True
-
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
-        """Act on a request, and return the bytes that the server gets now."""
-        raise TypeError(f"{type(self).__name__} acts only on a response")
-
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
-        """Act on a response, which the client gets unless this prevents it."""
-        raise TypeError(f"{type(self).__name__} acts only on a request")
 
 
 class AwaitResponse(Fault):
@@ -59,7 +56,7 @@ class AwaitResponse(Fault):
     def __init__(self, *, alone: bool) -> None:
         self._alone = alone
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         request = exchange.request
         if self._alone and not request.streams:
             link.wait()
@@ -67,33 +64,33 @@ class AwaitResponse(Fault):
         return message if request.has_response else message + link.mark(exchange)
 
 
-class DropResponse(Fault):
+class DropResponse(RuleFault):
     """Executes the request and those in flight behind it, and closes the connection instead of responding."""
 
     action = "drop_response"
     always_after = True
     needs_client = False
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         link.drain()
 
 
-class DropRequest(Fault):
+class DropRequest(RuleFault):
     """Closes the connection without executing the request. Earlier requests still get their responses."""
 
     action = "drop_request"
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         link.wait()
-        exchange.refusal = self
+        exchange.stopped_by = self
         return link.mark(exchange)
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         link.silence()
         link.close()
 
 
-class Error(Fault):
+class Error(RuleFault):
     """Responds with the error ``name``."""
 
     action = "error"
@@ -104,18 +101,18 @@ class Error(Fault):
         self.name = name
 
     @classmethod
-    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+    def of_rule(cls, rule: Rule, exchange: Exchange, context: RuleContext) -> Self:
         return cls(rule.error)
 
     @classmethod
     def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
         return exchange.sender.adapter.can_fail(exchange.request, rule.error)
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
-        exchange.refusal = self
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
+        exchange.stopped_by = self
         return link.mark(exchange)
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         if error := link.adapter.error(exchange.request, self.name, response):
             link.replace_response(exchange, self.name, error)
         else:
@@ -123,18 +120,18 @@ class Error(Fault):
             link.close()
 
 
-class Hold(Fault):
+class Hold(RuleFault):
     """Holds a request or a response, and the later ones of its connection, until ``release``."""
 
     def __init__(self) -> None:
         self._resume: Callable[[], object] | None = None
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         link.wait()
         self._resume = partial(link.loop.call_soon, link.proceed, message)
         return b""
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         if link.hold_output():
             self._resume = partial(link.loop.call_soon, link.release_output)
 
@@ -152,12 +149,12 @@ class Delay(Hold):
     options = ("ms",)
 
     @classmethod
-    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
+    def of_rule(cls, rule: Rule, exchange: Exchange, context: RuleContext) -> Self:
         fault = cls()
-        injector.rules.delay(rule, fault.release)
+        context.rules.delay(rule, fault.release)
         return fault
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         link.stop_reading()
         return super().before(link, exchange, message)
 
@@ -173,22 +170,22 @@ class DelayResponse(Delay):
         return exchange.request.has_response
 
 
-class Crash(Fault):
+class Crash(RuleFault):
     """Kills this process, which is the server."""
 
     action = "crash"
     options = ("after_commit",)
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         self.after(link, exchange, b"")
         return b""
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         link.silence()
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-class KillClient(Fault):
+class KillClient(RuleFault):
     """Calls ``kill``, which kills the sender, and ends the connection."""
 
     action = "kill_client"
@@ -198,24 +195,24 @@ class KillClient(Fault):
         self._kill = kill
 
     @classmethod
-    def of_rule(cls, rule: Rule, exchange: Exchange, injector: "Injector") -> Self:
-        return cls(partial(injector.kill, exchange.sender, rule))
+    def of_rule(cls, rule: Rule, exchange: Exchange, context: RuleContext) -> Self:
+        return cls(partial(context.kill, exchange.sender, rule))
 
     @classmethod
     def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
         return not exchange.request.own and exchange.sender.may_kill(rule)
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         self.after(link, exchange, b"")
         return b""
 
-    def after(self, link: "Interceptor", exchange: Exchange, response: bytes) -> None:
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         link.silence()
         self._kill()
         link.abort()
 
 
-class Expire(Fault):
+class Expire(RuleFault):
     """Ends the sender's session or group membership just before the request. Without one, it does nothing."""
 
     action = "expire"
@@ -224,7 +221,7 @@ class Expire(Fault):
     def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
         return not exchange.request.own and bool(exchange.sender.expirable(exchange.request))
 
-    def before(self, link: "Interceptor", exchange: Exchange, message: bytes) -> bytes:
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         sessions = exchange.sender.expire(exchange.request)
         if not sessions:
             return message
@@ -234,7 +231,7 @@ class Expire(Fault):
         return link.end_sessions(sessions, then)
 
 
-_OF_RULES: Final[tuple[type[Fault], ...]] = (
+_OF_RULES: Final[tuple[type[RuleFault], ...]] = (
     *(DropResponse, DropRequest, Error, Delay, DelayResponse),
     *(Crash, KillClient, Expire),
 )

@@ -2,10 +2,12 @@
 
 The supervisor runs it as ``python -m quorate.faults.proxy SERVICE PORT ADDRESS…``. It listens on loopback, and connects
 only to these addresses and to those that their servers announce. It sends requests of its own only for a rule: one
-without effect in place of a dropped request, or one that ends the client's session.
+without effect in place of a dropped request, one that ends the client's session, or one that asks which commands or
+functions write.
 """
 
 import logging
+import os
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -23,9 +25,10 @@ from quorate.faults.director import Director
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
 from quorate.faults.injector import Injector
 from quorate.faults.interceptor import Interceptor
+from quorate.faults.protocols.postgres_wire import PlaintextRewriter
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.process.sd_notify import PROXY
+from quorate.runtime.process.sd_notify import PROXY, SOCKET
 
 log = logging.getLogger("quorate.faults.proxy")
 
@@ -56,6 +59,8 @@ class Proxy:
             from quorate.faults.announcements.sentinel import SentinelRewriter
 
             make = partial(SentinelRewriter, self._route)
+        elif service == "postgres":
+            make = PlaintextRewriter
         connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
         if service in SERVICES and service not in self._adapters:
             self._adapters[service] = protocols.load(service).adapters()
@@ -91,7 +96,9 @@ class Proxy:
 def main(arguments: Sequence[str]) -> int:
     """Run the proxy until a stop signal, and return the exit status."""
     service, port, *addresses = arguments
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
+    # A proxy that reports no role shares the log of its server, whose last line must tell why it did not start.
+    level = logging.INFO if SOCKET in os.environ else logging.ERROR
+    logging.basicConfig(level=level, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         assert env.interception is not None

@@ -13,7 +13,7 @@ from typing import Final
 from quorate.common.environment import Handler
 from quorate.faults.forwarder import Forwarder
 from quorate.faults.injector import Injector
-from quorate.faults.protocols.redis import RedisAdapter
+from quorate.faults.protocols.redis import PROTOCOL
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.context import PemSource, accepting
@@ -30,10 +30,11 @@ def main(port: str, host: str, folder: str, path: str, *tls: str) -> int:
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         injector = None if env.interception is None else Injector(env.interception)
+        adapter = PROTOCOL.adapters()
 
         def accept() -> Handler:
             forwarder = Forwarder([partial(env.connect_locally, path)])
-            return forwarder if injector is None else injector.wrap(RedisAdapter(), forwarder)
+            return forwarder if injector is None else injector.wrap(adapter(), forwarder)
 
         context = None
         if tls:

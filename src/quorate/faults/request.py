@@ -54,8 +54,8 @@ class Request:
         return self.statement or " ".join([self.operation, *names])
 
 
-class Outcome(NamedTuple):
-    """What the server did with a request."""
+class RequestOutcome(NamedTuple):
+    """The result of a request that the server has executed or rejected."""
 
     error: str = ""
     """The name of the error, or "" for success."""

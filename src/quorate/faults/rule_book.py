@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES, processes, protocols
 from quorate.faults.adapter import Protocol
-from quorate.faults.kinds import KINDS, Crash, Delay, Expire, Fault
+from quorate.faults.kinds import KINDS, Crash, Delay, Expire, RuleFault
 from quorate.faults.rules import Rule
 
 _BYTES_MAX: Final = 32 << 10
@@ -44,8 +44,8 @@ class RuleBook:
         ``ancestor`` is the default of that field.
         """
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
-        if fields.get("service") == "postgres":
-            raise UsageError("postgres has no faults per request; kill, stop or pause the member postgres/1 instead")
+        if fields.get("service") == "postgres" and "postgres" not in self._services:
+            raise UsageError("rules for postgres need `--services postgres` or `--upstream postgres=HOST:PORT`")
         service = _choice("service", fields.get("service"), self._services)
         protocol = protocols.load(service)
         kind = KINDS[_choice("action", fields.get("action"), ACTIONS)]
@@ -137,7 +137,7 @@ class RuleBook:
         return removed
 
 
-def _check_options(kind: type[Fault], fields: Mapping[str, Any]) -> None:
+def _check_options(kind: type[RuleFault], fields: Mapping[str, Any]) -> None:
     """Raise UsageError if a field belongs only to other kinds of fault."""
     for name, value in fields.items():
         actions = [other.action for other in KINDS.values() if name in other.options]

@@ -17,6 +17,7 @@ from quorate.testing.cluster import Cluster
 from quorate.testing.consul import RegistryService
 from quorate.testing.coordinator_crash import crash_coordinator
 from quorate.testing.faults import FaultRule, RequestFaults, Selection
+from quorate.testing.http import RecordedHttpService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
@@ -41,6 +42,7 @@ __all__ = [
     "Postgres",
     "PostgresService",
     "Record",
+    "RecordedHttpService",
     "Redis",
     "RedisService",
     "Registry",

@@ -21,8 +21,16 @@ class Selection(TypedDict, total=False):
     """A key of Consul, of Redis or of the store."""
     query: str
     """A name in the query of an HTTP request, such as ``cas`` or ``acquire``."""
+    table: str
+    """A table of PostgreSQL, without its schema. A commit has the tables that its transaction has written."""
+    function: str
+    """A function of PostgreSQL that may write."""
+    script: str
+    """The SHA-1 hash of a script of Redis, or the name of a function."""
+    command: str
+    """A command in the transaction of Redis's ``EXEC``."""
     client: str
-    """Kafka's client id, the name of a client of Redis or of the store, or HTTP's User-Agent."""
+    """Kafka's client id, the name of a client of Redis, PostgreSQL or the store, or HTTP's User-Agent."""
     application: bool
     """Whether the requests of Quorate's helpers, such as ``kafka.produce``, are ignored. The default is False."""
     skip: int

@@ -7,6 +7,7 @@ from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.testing.blocking_client import BlockingClient
 from quorate.testing.consul import RegistryService
+from quorate.testing.http import HttpService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.postgres import PostgresService
@@ -25,6 +26,7 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "redis": RedisService,
     "kafka": KafkaService,
     "postgres": PostgresService,
+    "http": HttpService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""
 

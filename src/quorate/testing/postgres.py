@@ -10,6 +10,7 @@ from urllib.parse import quote
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.postgres import find
 from quorate.common.time_units import SECOND
+from quorate.faults import HELPER
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Service
 
@@ -37,7 +38,7 @@ select nspname, nspacl from pg_namespace;
 
 
 class PostgresService(Service):
-    """A PostgreSQL server. Its one member, ``leader``, can be killed, stopped and paused. It has no fault rules."""
+    """A PostgreSQL server. Its one member, ``leader``, can be killed, stopped and paused."""
 
     name = "postgres"
     leader_roles = ("primary",)
@@ -73,6 +74,7 @@ class PostgresService(Service):
             for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
                 self._execute(address, _ROLL_BACK, database)
             self._execute(address, _RECREATE)
+        super().reset()
 
     def _has_clients(self) -> bool:
         return bool(self._execute(self.addresses[0], f"select pid from {_CLIENTS}"))
@@ -92,7 +94,7 @@ class PostgresService(Service):
         # A variable such as PGSERVICE would lead to another server.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         variables = self._libpq_variables(address)
-        environment |= {**variables, "PGDATABASE": database, "PGGSSENCMODE": "disable"}
+        environment |= {**variables, "PGDATABASE": database, "PGGSSENCMODE": "disable", "PGAPPNAME": HELPER}
         command = [self._psql, "--no-psqlrc", "--no-password", "-qAt", "--set=ON_ERROR_STOP=1"]
         command.append(f"--set=name={variables['PGDATABASE']}")
         try:

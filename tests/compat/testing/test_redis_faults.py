@@ -3,17 +3,19 @@
 import socket
 from collections.abc import Iterator
 from contextlib import closing
+from hashlib import sha1
 from typing import Any
 
 import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.support.directors import observed
 from tests.support.processes import wait_until
 
 from quorate.cluster.control_client import ControlClient
 from quorate.faults.protocols.redis import OPERATIONS, RedisAdapter
-from quorate.sentinel.protocol.resp import command
+from quorate.sentinel.protocol.resp import ReplyParser, command
 from quorate.testing import Cluster, Sentinel
 
 pytestmark = pytest.mark.slow
@@ -131,7 +133,7 @@ def test_keys_and_writes_agree_with_the_server(cluster: Cluster) -> None:
         described = {name.upper(): row for name, row in server.command().items()}
     for name in OPERATIONS.keys() & described.keys():
         row, arguments = described[name], [name, *"abcdef"]
-        request = RedisAdapter().parse(command(*arguments))
+        request = RedisAdapter({}).parse(command(*arguments))
         assert request is not None
         assert request.write or "write" not in row["flags"], name
         assert not request.write or "readonly" not in row["flags"], name
@@ -152,3 +154,30 @@ def test_the_port_follows_its_server(cluster: Cluster) -> None:
         with cluster.redis.faults.crash("GET"), pytest.raises(redis.ConnectionError):
             server.get("key")
     wait_until(lambda: replica.pid != pid, TIMEOUT_S, "the server has died with its proxy")
+
+
+def test_a_director_sees_effects_scripts_and_commands_outside_the_table(cluster: Cluster) -> None:
+    digest = sha1(b"return 1").hexdigest()
+    steps = [
+        (("BLPOP", "seen:jobs", "0.01"), "write blocking"),
+        (("RPUSH", "seen:jobs", "a"), "write effect"),
+        (("BLPOP", "seen:jobs", "0"), "write blocking effect"),
+        (("PFADD", "seen:count", "a"), "write effect"),
+        (("PFDEBUG", "TODENSE", "seen:count"), "write effect"),  # Only the server knows it.
+        (("WATCH", "seen:jobs"), "race"),
+        *[(("MULTI",), ""), (("LPOP", "seen:jobs"), ""), (("EXEC",), "write")],
+        *[(("MULTI",), ""), (("PUBLISH", "news", "a"), ""), (("EXEC",), "write effect")],
+        (("EVAL", "return 1", "0"), "write effect"),
+        (("EVALSHA", digest, "0"), "write effect"),
+    ]
+
+    def client(port: int) -> None:
+        with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as sock, sock.makefile("rb") as replies:
+            sock.sendall(b"".join(command(*words) for words, _ in steps) + command("QUIT"))
+            assert len(ReplyParser().feed(replies.read())) == len(steps) + 1
+
+    master = cluster.redis.addresses[cluster.redis.members.index(cluster.redis.leader)]
+    *seen, _ = observed("redis", master, client)
+    assert [each.traits for each in seen] == [traits for _, traits in steps]
+    assert seen[-3].request.publications == [("news", b"a")]
+    assert seen[-2].request.names["script"] == seen[-1].request.names["script"] == [digest]

@@ -80,8 +80,6 @@ def test_a_prepared_transaction_survives_faults(postgres: PostgresService) -> No
     assert query(postgres, "table orders") == [7]
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(postgres.url, password="postgres")
-    with pytest.raises(ClusterError, match="postgres has no faults per request"):
-        postgres._control.add_rule(service="postgres")
 
 
 def test_a_later_test_gets_an_empty_database() -> None:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.table import HEADER, HOST, MemberLayout, Service, StatusProbe
 from quorate.errors import UsageError
@@ -96,7 +97,16 @@ def member(number: int, folder: str, port: int, database: Database) -> MemberSpe
 def _files(layout: MemberLayout) -> dict[str, str]:
     password = _credentials(layout)["password"]
     database = Database(password=password, settings=layout.options.settings.get("postgres", {}))
-    return {**_configuration(layout.ports["server"], database), PASSWORD: password}
+    port = layout.ports["backend" if layout.options.faults else "server"]
+    return {**_configuration(port, database), PASSWORD: password}
+
+
+def _proxy(layout: MemberLayout) -> list[str]:
+    """Return the command that holds the clients' port, and applies the fault rules."""
+    if not layout.options.faults:
+        return []
+    ports = layout.ports
+    return launcher.python("quorate.faults.proxy", "postgres", str(ports["server"]), f"{HOST}:{ports['backend']}")
 
 
 def _configuration(port: int, database: Database) -> dict[str, str]:
@@ -191,7 +201,7 @@ SERVICE = Service(
     command=(),
     file=_FILE,
     files=_files,
-    ports={"server": 85},
+    ports={"server": 85, "backend": 95},
     endpoints={"postgres": "server"},
     page=lambda ports: "-",
     columns=(),
@@ -200,6 +210,7 @@ SERVICE = Service(
     credentials=_credentials,
     managed=r"port|listen_addresses|unix_socket_.*|data_directory|(config|hba|ident|external_pid)_file|logging_collector",
     program=find,
+    proxy=_proxy,
     no_clock_advance_reason="the server is an external program that uses the system's clock",
     optional=True,
 )

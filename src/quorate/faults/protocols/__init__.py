@@ -16,6 +16,10 @@ def load(service: str) -> Protocol:
             from quorate.faults.protocols.kv import PROTOCOL
         case "redis":
             from quorate.faults.protocols.redis import PROTOCOL
+        case "postgres":
+            from quorate.faults.protocols.postgres import PROTOCOL
+        case "http":
+            from quorate.faults.protocols.http import PROTOCOL
         case _:
             raise KeyError(service)
     return PROTOCOL

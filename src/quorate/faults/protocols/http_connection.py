@@ -6,12 +6,12 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from quorate.faults import NO_OP_PATH
 from quorate.faults.adapter import Adapter
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 from quorate.net.http.message import error_response
 
 ERRORS: Final = ("400", "401", "403", "404", "408", "409", "413", "429", "500", "502", "503", "504")
-NO_OP_PATH: Final = b"/quorate-no-op"
 
 _HEAD_MAX: Final = 64 << 10
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
@@ -139,9 +139,13 @@ class HttpConnection(Adapter[HttpRequest]):
     def response_id(self, message: bytes) -> bytes | None:
         return None if message[9:10] == b"1" else b""
 
-    def outcome(self, request: HttpRequest, response: bytes) -> Outcome:
+    def outcome(self, request: HttpRequest, response: bytes) -> RequestOutcome:
         status = response[9:12].decode()
-        return Outcome(status, shape=status) if int(status) >= 400 else Outcome(effect=request.write, shape=status)
+        return (
+            RequestOutcome(status, shape=status)
+            if int(status) >= 400
+            else RequestOutcome(effect=request.write, shape=status)
+        )
 
     def no_op(self, request: HttpRequest) -> bytes:
         """Return a request for a missing page, after which the connection stays open if it would have."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.network.network_client import SASL_CORRELATION_ID
@@ -156,7 +156,7 @@ class KafkaAdapter(Adapter[KafkaRequest]):
             return self._image.topic_ids[topic_id].name
         return self._topics.get(topic_id, "")
 
-    def outcome(self, request: KafkaRequest, response: bytes) -> Outcome:
+    def outcome(self, request: KafkaRequest, response: bytes) -> RequestOutcome:
         header = request.header
         fields = decode_response(header.api, header.version, response[4:])[1]
         if header.api is Api.METADATA and header.version >= 10 and self._image is None:
@@ -164,14 +164,14 @@ class KafkaAdapter(Adapter[KafkaRequest]):
         if header.api in (Api.JOIN_GROUP, Api.CONSUMER_GROUP_HEARTBEAT):
             request.sessions = _memberships(request.fields, fields)
         if code := _first_error(fields):
-            return Outcome(_ERROR_NAMES.get(code, str(code)))
+            return RequestOutcome(_ERROR_NAMES.get(code, str(code)))
         if header.api is Api.FETCH:
             found = any(row["records"] for topic in fields["responses"] for row in topic["partitions"])
-            return Outcome(shape="records" if found else "empty")
+            return RequestOutcome(shape="records" if found else "empty")
         if header.api is Api.OFFSET_COMMIT:
             earlier, self._committed = self._committed, request.fields["topics"]
-            return Outcome(effect=self._committed != earlier)
-        return Outcome(effect=request.write and header.api not in _PREPARATIONS)
+            return RequestOutcome(effect=self._committed != earlier)
+        return RequestOutcome(effect=request.write and header.api not in _PREPARATIONS)
 
     def no_op(self, request: KafkaRequest) -> bytes:
         header = request.header

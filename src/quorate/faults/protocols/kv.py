@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 from quorate.kv.protocol import commands, wire
 
 OPERATIONS: Final = {
@@ -69,11 +69,11 @@ class KvAdapter(Adapter[Request]):
             blocking=op == wire.WATCH,
         )
 
-    def outcome(self, request: Request, response: bytes) -> Outcome:
+    def outcome(self, request: Request, response: bytes) -> RequestOutcome:
         status = wire.HEAD.unpack_from(response)[2]
         if status in (wire.DONE, wire.EVENTS):
-            return Outcome(effect=request.write)
-        return Outcome(_ERROR_NAMES.get(status, str(status)))
+            return RequestOutcome(effect=request.write)
+        return RequestOutcome(_ERROR_NAMES.get(status, str(status)))
 
     def no_op(self, request: Request) -> bytes:
         return wire.request(int.from_bytes(request.id), wire.STATUS, b"")

@@ -1,15 +1,22 @@
 """The commands of Redis and Valkey, as rules see them.
 
-Sources: the RESP specification on redis.io, and the reply of redis-server 7.0.15 to COMMAND.
+Sources: the RESP specification on redis.io, and the reply of redis-server 7.0.15 to COMMAND. The table here lets
+rules be validated without a server. For every other command, the server is asked whether it writes.
 """
 
 import re
 from collections import deque
-from typing import Final
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from hashlib import sha1
+from itertools import islice
+from typing import Final, NamedTuple
 
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Outcome, Request
-from quorate.sentinel.protocol.resp import command, to_bulk, to_text
+from quorate.faults.request import Publication, Request, RequestOutcome
+from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser, command, to_bulk, to_text
 from quorate.sentinel.protocol.split_args import words
 
 _COMMANDS: Final[tuple[tuple[bool, slice | int, str], ...]] = (
@@ -57,7 +64,7 @@ _OTHERS: Final = """ACL BGREWRITEAOF BGSAVE CLIENT CLUSTER COMMAND CONFIG DISCAR
 
 OPERATIONS: Final = {name: name for name in (*_DATA, *_SUBSCRIPTIONS, *_OTHERS.split())}
 MODULE_COMMAND: Final = re.compile(r"[A-Z]{1,16}\.[A-Z_]{1,24}")
-"""The further operations, such as ``JSON.SET``. They count as writes of their first argument."""
+"""The further operations, such as ``JSON.SET``. Until the server has been asked, they count as writes."""
 ERRORS: Final = (
     "BUSY",
     "ERR",
@@ -70,7 +77,7 @@ ERRORS: Final = (
     "OOM",
     "READONLY",
 )
-SELECTORS: Final = ("key", "client")
+SELECTORS: Final = ("key", "script", "command", "client")
 RETRIABLE: Final = dict.fromkeys(_DATA.keys() - {"PUBLISH", "SPUBLISH"}, "LOADING")
 PERMANENT: Final = {name: "MISCONF" if _DATA[name][0] and name in RETRIABLE else "NOPERM" for name in _DATA}
 """Unlike OOM, a failed disk hits every write, also one that deletes."""
@@ -79,6 +86,37 @@ _PROBE: Final = b"INFO replication\r\n"
 """The status probe of ``cluster.services.redis``. Client libraries send no inline commands."""
 _SENTINEL: Final = re.compile(r"sentinel-\w{8}-(cmd|pubsub|hello)")
 _PUBLICATION: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n([ps]?(?:message|subscribe|unsubscribe))\r\n")
+_UNSEEN: Final = ("AUTH", "REPLCONF", "PSYNC", "SYNC", "MONITOR")
+_QUESTION: Final = "question"
+"""Stands for the adapter's own COMMAND among the client's commands, which are in upper case."""
+_SCRIPTS: Final = ("EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO")
+_BLOCKING: Final = re.compile(r"B[LRZ]M?(POP|MOVE).*")
+_NO_EFFECT_IF_EMPTY: Final = re.compile(
+    r".*POP.*|.*MOVE|[HX]?DEL|GETDEL|UNLINK|[LSZ]REM.*|[HM]?SETNX|SADD|P?EXPIRE(AT)?|PERSIST|[LR]PUSHX"
+    r"|X(ACK|TRIM|READGROUP|(AUTO)?CLAIM)"
+)
+"""The writes that have changed nothing if their reply is null, 0 or empty. That does not hold for a script."""
+_EMPTY: Final = re.compile(rb"(_|[$*]-1|[:*~%]0|\*[23]\r\n\$3\r\n0-0(\r\n\*0)+)\r\n")
+"""The last form is that of XAUTOCLAIM."""
+_SHAPE_ITEMS: Final = 16
+
+
+class Described(NamedTuple):
+    """The server's description of a command that reads or writes data."""
+
+    writes: bool
+    blocks: bool
+    keys: slice
+
+
+@dataclass(slots=True, kw_only=True)
+class RedisRequest(Request):
+    """A command."""
+
+    conditional: bool = False
+    """Whether an empty reply means that it has changed nothing."""
+    queued: tuple["RedisRequest", ...] = ()
+    """For EXEC: the commands of its transaction."""
 
 
 class _Scanner:
@@ -104,8 +142,12 @@ class _Scanner:
 
 def selectors_of(operation: str) -> tuple[str, ...]:
     """Return the selectors that can match a command."""
+    if operation == "EXEC":
+        return SELECTORS
+    if operation in _SCRIPTS:
+        return "key", "script", "client"
     keyless = _DATA[operation][1] == slice(0) if operation in _DATA else operation in _OTHERS.split()
-    return ("client",) if keyless and operation not in ("EXEC", "XREAD", "XREADGROUP") else SELECTORS
+    return ("client",) if keyless and operation not in ("XREAD", "XREADGROUP") else ("key", "client")
 
 
 def _arguments(message: bytes) -> list[bytes]:
@@ -133,16 +175,67 @@ def _keys(name: str, arguments: list[bytes]) -> list[bytes]:
     return arguments[keys + 1 :][: int(count)] if count.isdigit() and len(count) < 10 else []
 
 
-class RedisAdapter(Adapter[Request]):
+def _script_name(name: str, script: bytes) -> str:
+    """Return the name of a function, or the hash by which EVALSHA names a script."""
+    if name in ("EVAL", "EVAL_RO"):
+        return sha1(script, usedforsecurity=False).hexdigest()
+    return to_text(script if name.startswith("FCALL") else script.lower())
+
+
+def _catalog(reply: bytes) -> dict[str, Described | None]:
+    """Return the commands in a reply to COMMAND, with None for those that touch no data. A refusal has none."""
+    found: dict[str, Described | None] = {}
+    with suppress(ProtocolError):
+        rows = next(iter(ReplyParser().feed(reply)), None)
+        for row in rows if isinstance(rows, list) else ():
+            match row:
+                case [bytes(name), _, list(flags), int(first), int(last), int(step), *_]:
+                    keys = slice(first, last + 1 or None, step or 1) if first else slice(0)
+                    described = Described("write" in flags, "blocking" in flags, keys)
+                    found[to_text(name).upper()] = described if described.writes or "readonly" in flags else None
+    return found
+
+
+def _items(reply: bytes) -> Iterator[bytes]:
+    """Yield the elements of an array."""
+    rest = bytearray(reply[reply.index(b"\n") + 1 :])
+    while size := _Scanner().size(rest):
+        yield bytes(rest[:size])
+        del rest[:size]
+
+
+def _shape(reply: bytes) -> str:
+    """Return the type of a reply and of its first elements, with 0 for what is empty."""
+
+    def kind(value: bytes) -> str:
+        return "0" if _EMPTY.fullmatch(value) else chr(value[0])
+
+    if kind(reply) != "*":
+        return kind(reply)
+    return f"[{''.join(map(kind, islice(_items(reply), _SHAPE_ITEMS)))}]"
+
+
+def _has_effect(request: RedisRequest, reply: bytes) -> bool:
+    if not request.write or reply.startswith(b"-"):
+        return False
+    if request.queued:
+        return any(map(_has_effect, request.queued, _items(reply)))
+    return not (request.conditional and _EMPTY.fullmatch(reply))
+
+
+class RedisAdapter(Adapter[RedisRequest]):
     """A connection with RESP2 or RESP3. The commands of a transaction are written by its EXEC, which has their keys."""
 
     service = "redis"
 
-    def __init__(self) -> None:
+    def __init__(self, catalog: dict[str, Described | None]) -> None:
+        self._catalog = catalog
+        """The server's commands, once a connection has asked for them."""
+        self._has_requested = False
         self._requests, self._responses = _Scanner(), _Scanner()
         self._name = ""
         self._first = True
-        self._queued: list[Request] | None = None
+        self._queued: list[RedisRequest] | None = None
         """The commands since MULTI, or None outside a transaction."""
         self._awaited: deque[tuple[str, list[str]]] = deque()
         """The commands that await their replies, with their keys."""
@@ -159,7 +252,18 @@ class RedisAdapter(Adapter[Request]):
     def response_size(self, buffer: bytearray) -> int:
         return self._responses.size(buffer)
 
-    def parse(self, message: bytes) -> Request | None:
+    def question(self, message: bytes) -> bytes:
+        """Ask before a command that the table lacks, and before a transaction, within which that is impossible."""
+        if self._catalog or self._has_requested or self._queued is not None:
+            return b""
+        name = b"".join(_arguments(message)[:1]).upper().decode("latin-1")
+        if name in _UNSEEN or (name in OPERATIONS and name != "MULTI"):
+            return b""
+        self._has_requested = True
+        self._awaited.append((_QUESTION, []))
+        return command("COMMAND")
+
+    def parse(self, message: bytes) -> RedisRequest | None:
         if not (arguments := _arguments(message)):
             return None  # Redis ignores it.
         name = arguments[0].upper().decode("latin-1")
@@ -175,25 +279,50 @@ class RedisAdapter(Adapter[Request]):
         )
         if self.opaque:
             return None
-        known = (name in OPERATIONS or MODULE_COMMAND.fullmatch(name)) and message != _PROBE
-        keys = [to_text(key) for key in _keys(name, arguments)] if known else []
-        request = Request(name if known else "", {"key": keys}, client=self._name)
-        request.write = _DATA[name][0] if name in _DATA else "." in name
+        request = self._describe("" if message == _PROBE else name, arguments)
         request.own = self._first and name == "PING"  # A replica begins so, before it can be recognized.
         self._first = False
-        self._awaited.append((name, keys))
+        self._awaited.append((name, list(request.names["key"])))
         return self._in_transaction(name, request)
 
-    def _in_transaction(self, name: str, request: Request) -> Request:
+    def _describe(self, name: str, arguments: list[bytes]) -> RedisRequest:
+        if name not in OPERATIONS and (described := self._catalog.get(name)):
+            writes, blocks, keys = described.writes, described.blocks, arguments[described.keys]
+        elif name in OPERATIONS or MODULE_COMMAND.fullmatch(name):
+            writes = _DATA[name][0] if name in _DATA else "." in name and name not in self._catalog
+            blocks, keys = bool(_BLOCKING.fullmatch(name)), _keys(name, arguments)
+        else:
+            return RedisRequest("", {"key": []})  # It may be a password.
+        names = {"key": [to_text(key) for key in keys]}
+        request = RedisRequest(name, names, write=writes, client=self._name, blocking=blocks)
+        request.race_point = name == "WATCH"
+        request.conditional = writes and bool(_NO_EFFECT_IF_EMPTY.fullmatch(name))
+        if name in _SCRIPTS:
+            names["script"] = [_script_name(name, script) for script in arguments[1:2]]
+        elif name in ("PUBLISH", "SPUBLISH") and len(arguments) == 3:
+            request.publications = [Publication(to_text(arguments[1]), arguments[2])]
+        elif name in ("XREAD", "XREADGROUP"):
+            request.blocking = b"BLOCK" in map(bytes.upper, arguments)
+        elif name == "SET":
+            request.conditional = b"GET" not in map(bytes.upper, arguments[3:])
+        return request
+
+    def _in_transaction(self, name: str, request: RedisRequest) -> RedisRequest:
         queued = self._queued
         if name in ("MULTI", "EXEC", "DISCARD", "RESET"):
             self._queued = (queued or []) if name == "MULTI" else None
             if name == "EXEC" and queued:
-                request.names = {"key": list(dict.fromkeys(key for one in queued for key in one.names["key"]))}
+                request.queued = tuple(queued)
+                request.names = {
+                    "key": list(dict.fromkeys(key for one in queued for key in one.names["key"])),
+                    "script": list(dict.fromkeys(script for one in queued for script in one.names.get("script", ()))),
+                    "command": list(dict.fromkeys(one.operation for one in queued if one.operation)),
+                }
+                request.publications = [publication for one in queued for publication in one.publications]
                 request.write = any(one.write for one in queued)
         elif queued is not None:
             queued.append(request)
-            return Request(request.operation, request.names, client=request.client)
+            return RedisRequest(request.operation, request.names, client=request.client)
         return request
 
     def response_id(self, message: bytes) -> bytes | None:
@@ -213,16 +342,18 @@ class RedisAdapter(Adapter[Request]):
             return None
         elif name == "RESET" and message.startswith(b"+"):
             self._channels.clear()
+        elif name == _QUESTION:
+            self._catalog.update(_catalog(message))
         self._awaited.popleft()
         return b""
 
-    def outcome(self, request: Request, response: bytes) -> Outcome:
+    def outcome(self, request: RedisRequest, response: bytes) -> RequestOutcome:
         if request.operation == "EXEC" and response in (b"*-1\r\n", b"_\r\n"):
-            return Outcome("aborted")  # A watched key has changed.
+            return RequestOutcome("aborted")  # A watched key has changed.
         if not response.startswith(b"-"):
-            return Outcome(effect=request.write)
+            return RequestOutcome(effect=_has_effect(request, response), shape=_shape(response))
         code = re.match(rb"-([A-Z]{1,20})\s", response)  # A script chooses its errors, which may hold values.
-        return Outcome(code[1].decode() if code else "ERR")
+        return RequestOutcome(code[1].decode() if code else "ERR")
 
     def no_op(self, request: Request) -> bytes:
         """Return a command that lacks its argument. Like any refused command, it makes an open transaction fail."""
@@ -234,7 +365,7 @@ class RedisAdapter(Adapter[Request]):
 
 
 PROTOCOL: Final = Protocol(
-    adapters=lambda: RedisAdapter,
+    adapters=lambda: partial(RedisAdapter, {}),
     operations=OPERATIONS.values(),
     errors=ERRORS,
     selectors=SELECTORS,

@@ -4,7 +4,7 @@ from struct import Struct, pack, unpack_from
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Outcome, Request
+from quorate.faults.request import Request, RequestOutcome
 from quorate.zookeeper.protocol.constants import HELPER_XID, Code, Op
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
@@ -79,12 +79,12 @@ class ZooKeeperAdapter(Adapter[Request]):
             return None
         return message[4:8]
 
-    def outcome(self, request: Request, response: bytes) -> Outcome:
+    def outcome(self, request: Request, response: bytes) -> RequestOutcome:
         code, at = unpack_from(">i", response, 16)[0], 20
         # The header of a multi that failed has no error. The operations before the one that failed have none either.
         while not code and request.operation == "multi" and response.startswith(pack(">i?", -1, False), at):
             code, at = _PART.unpack_from(response, at)[3], at + _PART.size
-        return Outcome(_ERROR_NAMES.get(code, str(code))) if code else Outcome(effect=request.write)
+        return RequestOutcome(_ERROR_NAMES.get(code, str(code))) if code else RequestOutcome(effect=request.write)
 
     def no_op(self, request: Request) -> bytes:
         return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)

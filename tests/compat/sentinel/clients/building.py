@@ -13,13 +13,19 @@ MAVEN = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=j
 NPM = ["npm", "ci", "--no-audit", "--no-fund"]
 
 
-def build(folder: str, *commands: list[str], name: str = "sentinel", files: Mapping[str, str] | None = None) -> Path:
-    """Run the commands in a copy of the client's directory. Skip the test if the build fails.
+def build(
+    folder: str,
+    *commands: list[str],
+    name: str = "sentinel",
+    files: Mapping[str, str] | None = None,
+    source: Path = Path(__file__).parent,
+) -> Path:
+    """Run the commands in a copy of the client's directory in ``source``. Skip the test if the build fails.
 
     Test files run in parallel, so each has its own ``name`` for the copy. ``files`` are added to it.
     """
     target = ROOT / "build" / f"{name}-{folder}"
-    shutil.copytree(Path(__file__).with_name(folder), target, dirs_exist_ok=True)
+    shutil.copytree(source / folder, target, dirs_exist_ok=True)
     for path, text in (files or {}).items():
         (target / path).write_text(text)
     environment = {**os.environ, "MAVEN_OPTS": " ".join(QUICK_JAVA)}

@@ -1,0 +1,28 @@
+"""The service table entry for an HTTP service of the user. It is always upstream, so its one member is a proxy."""
+
+from collections.abc import Sequence
+
+from quorate.cluster.services.table import Service, StatusProbe
+from quorate.faults import HELPER, NO_OP_PATH
+
+PROBE = b"GET %b HTTP/1.0\r\nHost: localhost\r\nUser-Agent: %b\r\n\r\n" % (NO_OP_PATH, HELPER.encode())
+
+
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    return ("standalone",) if responses[0].startswith(b"HTTP/1.") else None
+
+
+SERVICE = Service(
+    name="http",
+    command=("quorate.faults.proxy", "http"),
+    file="",
+    files=lambda layout: {},
+    ports={"server": 75},
+    endpoints={"http": "server"},
+    page=lambda ports: "-",
+    columns=(),
+    probes=(StatusProbe(PROBE, lambda response: b"\n" in response, 80),),
+    status=_status,
+    no_clock_advance_reason="the server is an external program that uses the system's clock",
+    optional=True,
+)

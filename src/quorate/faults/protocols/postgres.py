@@ -1,0 +1,334 @@
+"""PostgreSQL's requests, as rules see them. The source is the manual's chapter "Frontend/Backend Protocol".
+
+A request is all that one ReadyForQuery answers: a Query, or the messages up to a Sync. The part before a Flush passes
+at once, because the client may wait for its results. Outside a transaction block, that part is committed only by the
+Sync, so a fault at the Sync still decides on all of it.
+
+Whether a request may write is predicted from its SQL. Whether it did is taken from the command tags.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.protocols import postgres_wire as wire
+from quorate.faults.protocols.sql import Script, Statement, analyze
+from quorate.faults.request import Request, RequestOutcome
+
+_WITH_TABLES: Final = (
+    *("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "TRUNCATE", "LOCK", "CALL", "DECLARE", "COMMIT"),
+    "PREPARE_TRANSACTION",
+)
+OPERATIONS: Final = (
+    *_WITH_TABLES,
+    *("BEGIN", "ROLLBACK", "SAVEPOINT", "RELEASE", "ROLLBACK_TO", "COMMIT_PREPARED", "ROLLBACK_PREPARED", "FETCH"),
+    *("DO", "NOTIFY", "LISTEN", "CREATE", "ALTER", "DROP", "REFRESH", "GRANT", "REVOKE", "SET", "SHOW", "OTHER"),
+)
+ERRORS: Final = {
+    "serialization_failure": "40001",
+    "deadlock_detected": "40P01",
+    "lock_not_available": "55P03",
+    "query_canceled": "57014",
+    "unique_violation": "23505",
+    "foreign_key_violation": "23503",
+    "check_violation": "23514",
+    "read_only_sql_transaction": "25006",
+    "insufficient_privilege": "42501",
+    "disk_full": "53100",
+    "out_of_memory": "53200",
+}
+"""The SQLSTATE by the name that the manual's appendix A gives it."""
+SELECTORS: Final = ("table", "function", "client")
+
+_ERROR_NAMES: Final = {code: name for name, code in ERRORS.items()}
+_ENDS: Final = ("COMMIT", "ROLLBACK", "PREPARE_TRANSACTION")
+_BATCHED: Final = (wire.PARSE, wire.BIND, wire.DESCRIBE, wire.EXECUTE, wire.CLOSE)
+_PROMPTS: Final = b"RGW"
+"""The messages after which the server waits for the client: authentication, and the start of a COPY."""
+_ASYNCHRONOUS: Final = b"NAS"
+_PART_BYTES: Final = 1 << 20
+"""A longer batch or result passes in parts, so that the proxy's memory stays bounded."""
+_TEXT_MAX: Final = 300
+_BUILT_IN_WRITERS: Final = frozenset(("pg_notify", "lo_create", "lo_from_bytea", "lo_put", "lo_unlink"))
+_WRITERS_QUERY: Final = (
+    "select distinct proname from pg_catalog.pg_proc where oid >= 16384 and provolatile = 'v' and prolang > 13"
+)
+"""Only a volatile function may write. The numbers exclude built-in functions, and those in C, such as uuid-ossp's."""
+_UNKNOWN: Final = Script([], "")
+
+
+@dataclass(slots=True, kw_only=True)
+class PostgresRequest(Request):
+    """A request, and what its response has said so far."""
+
+    statements: Sequence[Statement] = ()
+    extended: bool = False
+    """Whether it ends with a Sync."""
+    outcome: RequestOutcome = field(default_factory=RequestOutcome)
+
+
+@dataclass(slots=True)
+class _Results:
+    """The server's messages since its last ReadyForQuery."""
+
+    tags: list[str] = field(default_factory=list)
+    """The command tag of each statement that has succeeded. That of an unfinished or empty one is empty."""
+    error: str = ""
+
+
+class PostgresAdapter(Adapter[PostgresRequest]):
+    """One connection to PostgreSQL, whose encryption ``PlaintextRewriter`` declines."""
+
+    service = "postgres"
+
+    def __init__(self) -> None:
+        self._client: str | None = None
+        """The application_name, or None before the StartupMessage."""
+        self._declined = 0
+        """The requests for encryption that await their responses."""
+        self._request_end = self._response_end = 0
+        """The end of the messages in each buffer that have been scanned."""
+        self._prepared: dict[bytes, Script] = {}
+        self._portals: dict[bytes, Script] = {}
+        self._batch: list[Script] | None = None
+        """The SQL that was executed since the last request, or None if nothing at all has been sent."""
+        self._awaited: deque[PostgresRequest] = deque()
+        self._results = _Results()
+        self._completed: PostgresRequest | None = None
+        """The request that the current message from the server completes."""
+        self._repeats_sync = False
+        """True if the server has ignored a Sync during COPY, so that the next one belongs to the same request."""
+        self._block: list[Statement] | None = None
+        """The writes of the transaction block that the requests so far leave open, or None if there is none."""
+        self._has_changes = False
+        """Whether the responses so far say that the open transaction has changed something."""
+        self._writers: frozenset[str] | None = None
+        """The user's functions that may write, or None if the server has yet to be asked."""
+        self._question: PostgresRequest | None = None
+
+    # ---- Requests
+
+    def request_size(self, buffer: bytearray) -> int:
+        if self._client is None:
+            if buffer[0]:
+                raise ValueError("not a StartupMessage")
+            return max(int.from_bytes(buffer[:4]), 4) if len(buffer) >= 4 else 0
+        while (at := self._request_end) + wire.HEAD <= len(buffer):
+            end = self._request_end = wire.end_of(buffer, at)
+            if buffer[at] not in _BATCHED or end > _PART_BYTES:
+                self._request_end = 0
+                return end
+        return 0
+
+    def question(self, message: bytes) -> bytes:
+        """Ask for the functions that may write, but only between transactions, where a query disturbs nothing."""
+        is_idle = self._client is not None and self._block is None and self._batch is None and not self._awaited
+        if self._writers is not None or not is_idle or message[0] not in (wire.QUERY, wire.PARSE, wire.BIND):
+            return b""
+        self._writers, self._question = frozenset(), PostgresRequest("", {})
+        self._awaited.append(self._question)
+        return wire.own_request(_WRITERS_QUERY)
+
+    def parse(self, message: bytes) -> PostgresRequest | None:
+        request = self._startup(message) if self._client is None else self._read(message)
+        if request is not None:
+            self._awaited.append(request)
+        return request
+
+    def _startup(self, message: bytes) -> PostgresRequest | None:
+        if message in wire.ENCRYPTION_REQUESTS:
+            self._declined += 1
+            return None
+        words = message[8:].split(b"\0")
+        parameters = dict(zip(words[::2], words[1::2], strict=False))
+        self._client = parameters.get(b"application_name", b"").decode(errors="replace")
+        replicates = parameters.get(b"replication", b"0") not in (b"0", b"false", b"off", b"no")
+        self.opaque = replicates or message[4:6] != b"\0\3"  # A CancelRequest has another version.
+        return None if self.opaque else PostgresRequest("", {})
+
+    def _read(self, data: bytes) -> PostgresRequest | None:
+        """Follow the client's messages. Return the request that the last one completes, if it does."""
+        for kind, body in wire.messages(data):
+            if kind in _BATCHED:
+                self._follow(kind, body)
+            elif kind == wire.SYNC and self._repeats_sync:
+                self._repeats_sync = False
+            elif kind in (wire.SYNC, wire.QUERY, wire.FUNCTION_CALL):
+                scripts, self._batch = self._batch or [], None
+                if kind == wire.QUERY:
+                    scripts.append(analyze(body.rstrip(b"\0").decode(errors="replace")))
+                request = self._describe(scripts)
+                request.extended = kind == wire.SYNC
+                return request
+        return None
+
+    def _follow(self, kind: int, body: bytes) -> None:
+        """Note a message of the extended protocol."""
+        self._batch = self._batch or []
+        name, _, rest = body.partition(b"\0")
+        argument = rest.partition(b"\0")[0]
+        if kind == wire.PARSE:
+            self._prepared[name] = analyze(argument.decode(errors="replace"))
+        elif kind == wire.BIND:
+            self._portals[name] = self._prepared.get(argument, _UNKNOWN)
+        elif kind == wire.EXECUTE:
+            self._batch.append(self._portals.get(name, _UNKNOWN))
+        elif kind == wire.CLOSE:
+            (self._prepared if name.startswith(b"S") else self._portals).pop(name[1:], None)
+
+    def _resolve(self, statement: Statement) -> Statement:
+        """Return what a statement does on this connection. Of its calls, only those that may write remain."""
+        if statement.defines:
+            self._prepared[statement.prepared.encode()] = Script([statement._replace(defines=False, prepared="")], "")
+            return Statement("PREPARE")
+        if statement.prepared:
+            statement = next(iter(self._prepared.get(statement.prepared.encode(), _UNKNOWN).statements), statement)
+        if not statement.calls:
+            return statement
+        writers = [name for name in statement.calls if name in _BUILT_IN_WRITERS or name in (self._writers or ())]
+        return statement._replace(calls=writers, writes=statement.writes or bool(writers))
+
+    def _describe(self, scripts: list[Script]) -> PostgresRequest:
+        statements = [self._resolve(one) for script in scripts for one in script.statements or [Statement()]]
+        if not statements:
+            return PostgresRequest("", {})
+        committed, race_point = self._predict(statements)
+        main = max(statements, key=lambda one: (one.command in _ENDS, one.writes, one.command != "BEGIN"))
+        named = committed or [one for one in statements if one.writes] or statements
+        return PostgresRequest(
+            _operation(main),
+            {
+                "table": sorted({table for one in named for table in one.tables}),
+                "function": sorted({function for one in named for function in one.calls}),
+            },
+            write=bool(committed),
+            client=self._client or "",
+            race_point=race_point,
+            streams=any(one.command == "COPY" and one.writes for one in statements),
+            statement="; ".join(dict.fromkeys(script.text for script in scripts))[:_TEXT_MAX],
+            also=[_operation(one) for one in statements],
+            statements=statements,
+        )
+
+    def _predict(self, statements: list[Statement]) -> tuple[list[Statement], bool]:
+        """Return the writes that the statements commit if they succeed, and whether they are a point for races."""
+        in_block, writes = self._block is not None, self._block or []
+        committed: list[Statement] = []
+        race_point = False
+        for statement in statements:
+            race_point |= statement.locks or (in_block and statement.writes and not writes)
+            if statement.command == "BEGIN":
+                in_block = True
+            elif statement.command in _ENDS:
+                committed += [] if statement.command == "ROLLBACK" else writes
+                in_block, writes = False, []
+            elif statement.writes and statement not in writes:
+                writes.append(statement)
+        self._block = writes if in_block else None
+        return committed if in_block else committed + writes, race_point
+
+    # ---- Responses
+
+    def response_size(self, buffer: bytearray) -> int:
+        """Return the size of a whole response, or of a part that must not wait for the rest."""
+        if self._declined:
+            self._declined -= 1
+            return 1
+        while (at := self._response_end) + wire.HEAD <= len(buffer):
+            kind, end = buffer[at], wire.end_of(buffer, at)
+            if kind in (wire.ROW, wire.COPY_DATA):
+                is_last = end > _PART_BYTES and self._question is None
+            elif end > len(buffer):
+                return 0
+            else:
+                self._note(kind, bytes(buffer[at + wire.HEAD : end]))
+                is_last = kind == wire.READY or kind in _PROMPTS or (kind in _ASYNCHRONOUS and not at)
+            if is_last or not self._awaited:
+                self._response_end = 0
+                return end
+            self._response_end = end
+        return 0
+
+    def _note(self, kind: int, body: bytes) -> None:
+        if kind in (wire.COMPLETE, wire.EMPTY, wire.SUSPENDED):
+            self._results.tags.append(body[:-1].decode("latin-1"))
+        elif kind == wire.ERROR:
+            code = wire.error_code(body)
+            self._results.error = _ERROR_NAMES.get(code, code)
+        elif kind == wire.COPY_IN:
+            self._repeats_sync = bool(self._awaited) and self._awaited[0].extended
+        elif kind == wire.READY and self._awaited:
+            is_idle = body[0] == wire.IDLE
+            self._completed = self._awaited.popleft()
+            self._completed.outcome = self._conclude(self._completed.statements, is_idle)
+            if not self._awaited:  # The server's word replaces the prediction.
+                self._block = None if is_idle else self._block or []
+
+    def _conclude(self, statements: Sequence[Statement], is_idle: bool) -> RequestOutcome:
+        results, self._results = self._results, _Results()
+        effect, error = False, results.error
+        shapes: dict[str, None] = {}
+        for statement, tag in zip(statements, results.tags, strict=False):
+            verb, no_rows = tag.rstrip("0123456789 "), tag.endswith(" 0")
+            shapes[f"{verb} 0" if no_rows else verb] = None
+            if statement.command in _ENDS:
+                effect |= self._has_changes and tag != "ROLLBACK"
+                self._has_changes = False
+                if tag == "ROLLBACK" and statement.command != "ROLLBACK":
+                    error = error or "rolled back"
+            elif statement.writes:
+                changed_nothing = no_rows and statement.counted and verb == statement.command
+                self._has_changes |= not changed_nothing
+            if verb.endswith((" FUNCTION", " PROCEDURE", " EXTENSION")):
+                self._writers = None
+        if is_idle:
+            effect |= self._has_changes and not results.error
+            self._has_changes = False
+        return RequestOutcome(error, effect, ", ".join(shapes))
+
+    def response_id(self, message: bytes) -> bytes | None:
+        completed, self._completed = self._completed, None
+        if completed is None:
+            return None
+        if completed is self._question:
+            # Each row has the number of its columns, and the length of the only one.
+            rows = [body[6:] for kind, body in wire.messages(message) if kind == wire.ROW]
+            self._writers, self._question = frozenset(row.decode(errors="replace") for row in rows), None
+        return b""
+
+    def unsolicited(self, response: bytes) -> bytes:
+        return b"".join(wire.message(kind, body) for kind, body in wire.messages(response) if kind in b"AS")
+
+    def outcome(self, request: PostgresRequest, response: bytes) -> RequestOutcome:
+        return request.outcome
+
+    # ---- Faults
+
+    def no_op(self, request: PostgresRequest) -> bytes:
+        """Return a request that leaves the transaction as a real error would: ended by a commit, and else failed."""
+        statements, request.statements = request.statements, ()
+        if statements[0].command in _ENDS:
+            return wire.own_request("rollback")
+        begin = ["begin"] if statements[0].command == "BEGIN" and statements[1:] else []
+        return wire.own_request(*begin, "select 'a fault rule refused the request'::int")
+
+    def error(self, request: PostgresRequest, name: str, response: bytes) -> bytes:
+        ready_for_query = response[-wire.HEAD - 1 :]
+        return wire.error_response(ERRORS[name], f"{name}, injected by a fault rule") + ready_for_query
+
+
+def _operation(statement: Statement) -> str:
+    return statement.command if statement.command in OPERATIONS else "OTHER"
+
+
+PROTOCOL: Final = Protocol(
+    adapters=lambda: PostgresAdapter,
+    operations=OPERATIONS,
+    errors=ERRORS,
+    selectors=SELECTORS,
+    selectors_of=lambda operation: SELECTORS if operation in _WITH_TABLES else ("client",),
+    retriable=dict.fromkeys(_WITH_TABLES, "serialization_failure"),
+    permanent=dict.fromkeys(_WITH_TABLES, "disk_full"),
+)

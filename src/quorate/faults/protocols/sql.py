@@ -1,0 +1,161 @@
+"""The analysis of PostgreSQL's SQL, as far as faults depend on it.
+
+Values are removed first, by the rules of the manual's section 4.1. That keeps them out of reports, and lets one cached
+analysis serve all executions of a statement. sqlparse then yields the tokens. It validates nothing, so syntax that it
+has never seen does no harm.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from sqlparse import lexer
+
+_COMMENT_OR_VALUE: Final = re.compile(
+    r"""(?=["'$/\dEe-]) (?: (?P<name>"[^"]*") | (?P<comment>--[^\n]* | /\*.*?(?:\*/|\Z))
+    | (?<![\w$]) (?: [Ee]'(?>(?:[^'\\]+|\\.|'')*)'? | \$?\d[\w.]* | (?P<tag>\$\w*\$).*?(?:(?P=tag)|\Z) )
+    | (?:'[^']*'?)+ )""",
+    re.VERBOSE | re.DOTALL,
+)
+_LIST: Final = re.compile(r"\?(?:\s*,\s*\?)+")
+_EQUAL_ROWS: Final = re.compile(r"(\([^()]*\))(?:\s*,\s*\1)+")
+_CACHED_LENGTH_MAX: Final = 16 << 10
+_SYNONYMS: Final = {"START": "BEGIN", "END": "COMMIT", "ABORT": "ROLLBACK", "TABLE": "SELECT", "VALUES": "SELECT"}
+_CHANGES: Final = ("insert", "update", "delete", "merge")
+_OTHER_WRITES: Final = ("TRUNCATE", "CALL", "DO", "NOTIFY", "CREATE", "ALTER", "DROP", "REFRESH", "GRANT", "REVOKE")
+_BEFORE_NAME: Final = ("into", "from", "table", "only", "lateral")
+
+
+class Statement(NamedTuple):
+    """One statement. Names have no schema."""
+
+    command: str = ""
+    """Its main keyword in upper case. For a query with WITH, that of its first change, if it has one."""
+    tables: Sequence[str] = ()
+    """The tables that it changes, or else those that it reads."""
+    calls: Sequence[str] = ()
+    """The names before parentheses, which include all functions that it calls."""
+    writes: bool = False
+    counted: bool = False
+    """Whether the count in its command tag covers all rows that it changes."""
+    locks: bool = False
+    prepared: str = ""
+    """For PREPARE and EXECUTE: the name. The other fields of PREPARE describe the prepared statement."""
+    defines: bool = False
+    """True for PREPARE."""
+
+
+class Script(NamedTuple):
+    """The statements of one text, and that text on one line, without values."""
+
+    statements: Sequence[Statement]
+    text: str
+
+
+def analyze(sql: str) -> Script:
+    """Return the statements in any text, also in an invalid one."""
+    text = _COMMENT_OR_VALUE.sub(lambda found: found["name"] or (" " if found["comment"] else "?"), sql)
+    text = _EQUAL_ROWS.sub(r"\1", _LIST.sub("?", text))
+    return _script(text) if len(text) <= _CACHED_LENGTH_MAX else _script.__wrapped__(text)
+
+
+@lru_cache(maxsize=1024)
+def _script(text: str) -> Script:
+    return Script([_statement(words) for words in _split(text) if words], " ".join(text.split()))
+
+
+def _words(text: str) -> Iterator[str]:
+    """Yield the tokens, in lower case unless they are quoted."""
+    # For sqlparse, PostgreSQL's operator # would start a comment.
+    for _, token in lexer.tokenize(text.replace("# ", "^ ")):  # type: ignore[no-untyped-call]
+        yield from [token] if token.startswith('"') else token.lower().split()
+
+
+def _split(text: str) -> Iterator[list[str]]:
+    """Yield the words of each statement. Those in a rule's parentheses or in BEGIN ATOMIC are only parts of one."""
+    words: list[str] = []
+    depth = 0
+    for word in _words(text):
+        if word == ";" and not depth:
+            yield words
+            words = []
+            continue
+        if word in ("(", "case") or (word == "atomic" and words[-1:] == ["begin"]):
+            depth += 1
+        elif word in (")", "end") and depth:
+            depth -= 1
+        words.append(word)
+    yield words
+
+
+def _statement(words: list[str]) -> Statement:
+    match words:
+        case ["prepare", "transaction", *_]:
+            return Statement("PREPARE_TRANSACTION")
+        case ["commit" | "rollback" as verb, "prepared", *_]:
+            return Statement(f"{verb.upper()}_PREPARED", writes=verb == "commit")
+        case ["rollback", *rest] if "to" in rest:
+            return Statement("ROLLBACK_TO")
+        case ["prepare", name, *rest] if "as" in rest:
+            return _plain(rest[rest.index("as") + 1 :])._replace(prepared=name.strip('"'), defines=True)
+        case ["execute", name, *_]:
+            return Statement("EXECUTE", prepared=name.strip('"'))
+        case ["copy", name, *rest] if name != "(":
+            return Statement("COPY", _names(words, 1), writes="from" in rest, counted=True)
+        case ["truncate" | "lock" as verb, *_]:
+            return Statement(verb.upper(), _names(words, 1), writes=verb == "truncate", locks=True)
+    return _plain(words)
+
+
+def _plain(words: list[str]) -> Statement:
+    """Describe a statement that may contain queries."""
+    first = next((word.upper() for word in words if word != "("), "")
+    command = _SYNONYMS.get(first, first)
+    changes: list[str] = []
+    changed: list[str] = []
+    read: list[str] = []
+    calls: list[str] = []
+    locks = False
+    for at, word in enumerate(words):
+        previous = words[at - 1] if at else "("
+        # Elsewhere, these words belong to FOR UPDATE, ON CONFLICT or MERGE.
+        if word in _CHANGES and previous in ("(", ")", "analyze") and (targets := _names(words, at + 1)):
+            changes.append(word.upper())
+            changed += targets
+        elif word in ("from", "join") and previous != "distinct":
+            read += _names(words, at + 1)
+        elif word in ("update", "share") and previous in ("for", "key"):
+            locks = True
+        elif word == "(" and _is_name(previous):
+            calls.append(previous.strip('"'))
+    if command == "WITH":
+        command = changes[0] if changes else "SELECT"
+    return Statement(
+        command,
+        tables=list(dict.fromkeys(changed or read)),
+        calls=list(dict.fromkeys(calls)),
+        writes=bool(changes) or command in _OTHER_WRITES or (command == "SELECT" and "into" in words),
+        # The usual poll of a job queue is a WITH whose one change is its main statement.
+        counted=len(changes) == 1,
+        locks=locks or any(name.startswith("pg_") and "advisory" in name and "_lock" in name for name in calls),
+    )
+
+
+def _is_name(word: str) -> bool:
+    return word[0] in '"_' or word[0].isalpha()
+
+
+def _names(words: list[str], at: int) -> list[str]:
+    """Return the names in the list that starts at an index."""
+    names = []
+    while at < len(words) and words[at] in _BEFORE_NAME:
+        at += 1
+    while at < len(words) and _is_name(words[at]):
+        following = "".join(words[at + 1 : at + 2])
+        if following != ".":
+            names.append(words[at].strip('"'))
+            if following != ",":
+                break
+        at += 2
+    return names

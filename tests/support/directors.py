@@ -1,0 +1,44 @@
+"""A proxy in the test's process, with a director that notes what it sees."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import closing
+from typing import NamedTuple
+
+from quorate.common.address import split_host_port
+from quorate.faults.director import Director, Exchange
+from quorate.faults.proxy import Proxy
+from quorate.faults.request import Request, RequestOutcome
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+
+
+class Seen(NamedTuple):
+    request: Request
+    outcome: RequestOutcome
+
+    @property
+    def traits(self) -> str:
+        request = self.request
+        traits = {"write": request.write, "race": request.race_point, "blocking": request.blocking}
+        return " ".join(name for name, present in {**traits, "effect": self.outcome.effect}.items() if present)
+
+
+class Observer(Director):
+    def __init__(self) -> None:
+        self.seen: list[Seen] = []
+
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> None:
+        self.seen.append(Seen(exchange.request, outcome))
+
+
+def observed(service: str, server: str, client: Callable[[int], None], observer: Observer | None = None) -> list[Seen]:
+    """Call ``client`` with the port of a proxy for ``server``, and return the requests that were answered."""
+    director = observer or Observer()
+
+    async def run() -> None:
+        with closing(Proxy(AsyncioEnvironment(asyncio.get_running_loop()), director)) as proxy:
+            _, port = proxy.listen(service, [split_host_port(server)])
+            await asyncio.to_thread(client, port)
+
+    asyncio.run(run())
+    return director.seen
