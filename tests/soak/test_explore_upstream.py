@@ -1,50 +1,26 @@
 """``quorate explore`` gives the same verdicts in front of the originals as on Quorate's servers."""
 
-import os
 import shlex
-import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
-from functools import cache
+from pathlib import Path
 
 import pytest
 from tests.support.processes import ROOT
+from tests.support.scenarios import QUICK, explore, server
 from tests.support.upstream import original
 
-pytestmark = pytest.mark.soak
-
-CREATE_COUNTER = """import os, kazoo.client
-client = kazoo.client.KazooClient(os.environ["ZOOKEEPER_HOSTS"])
-client.start()
-client.create("/sold")"""
-SCENARIOS = {
-    "kafka": "examples/scenarios/sql_commit_taken_for_failure.toml",
-    "zookeeper": "examples/tickets/explore.toml",
-}
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
 
-@pytest.fixture(scope="module")
-def upstream(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], str]]:
-    """Start the original of a service when it is first needed."""
-    with ExitStack() as stack:
-        folder = tmp_path_factory.mktemp("originals")
-        yield cache(lambda service: stack.enter_context(original(service, folder / service, brokers=1)))
+def test_redis_is_reset_by_the_command(tmp_path: Path) -> None:
+    with original("redis", tmp_path / "redis", brokers=1) as servers:
+        reset = shlex.join([sys.executable, "-I", str(ROOT / "tests/support/scenario_app.py"), "call", "FLUSHALL"])
+        output = explore(server(tmp_path, "count", QUICK), 1, f"--upstream={servers}", f"--reset={reset}")
+    assert "4 passed, 1 wrong" in output
 
 
-@pytest.mark.parametrize("fixed", [False, True], ids=["bug", "twin"])
-@pytest.mark.parametrize("service", SCENARIOS)
-def test_only_the_bug_is_accused(service: str, fixed: bool, upstream: Callable[[str], str]) -> None:
-    servers = upstream(service)
-    words = ["explore", SCENARIOS[service], f"--upstream={servers}"]
-    if service != "kafka":  # A topic only gets a new starting offset.
-        empty = f"cd {shlex.quote(str(ROOT))} && python -m tests.support.upstream {servers}"
-        words.append(f"--reset={empty} && python -c {shlex.quote(CREATE_COUNTER)}")
-    path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
-    environment = {**os.environ, "PATH": path, "FIXED": str(int(fixed))}
-    done = subprocess.run(
-        [sys.executable, "-m", "quorate", *words], cwd=ROOT, env=environment, capture_output=True, text=True
-    )
-    sys.stdout.write(done.stdout)
-    assert done.returncode == (0 if fixed else 1), done.stderr
-    assert "Traceback" not in done.stderr
+@pytest.mark.parametrize("findings", [1, 0], ids=["bug", "twin"])
+def test_kafka_needs_no_reset(tmp_path: Path, findings: int) -> None:
+    scenario = ROOT / "examples/scenarios/kafka_offset_ahead_of_work.toml"
+    with original("kafka", tmp_path / "kafka", brokers=1) as servers:
+        explore(scenario, findings, f"--upstream={servers}", FIXED=str(1 - findings))

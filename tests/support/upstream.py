@@ -1,23 +1,18 @@
-"""The original servers, for tests of ``--upstream``. As a program, this deletes the data of one of them."""
+"""The original servers, for tests of ``--upstream``."""
 
-import asyncio
-import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-import httpx
 from tests.support import kafka, redis
 from tests.support.clusters import running_ensemble
 from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS
 
 from quorate.cluster.description import ClusterDescription
-from quorate.common.address import join_host_port, split_host_port
+from quorate.common.address import join_host_port
 from quorate.ensembles.producer import Ensembles
-from quorate.inspection.kafka import KafkaClient
-from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.testing import KafkaService, kafka_admin
+from quorate.testing import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess
 
 
@@ -43,25 +38,6 @@ def original(service: str, folder: Path, brokers: int = 2) -> Iterator[str]:
         with redis.Fleet(folder, [redis.REDIS] * 2, replicas=1) as fleet:
             master = fleet.ready()
             yield f"{service}={join_host_port(*(master if service == 'redis' else fleet.sentinels[0]).address)}"
-
-
-async def _reset(service: str, address: str) -> None:
-    if service == "kafka":
-        async with KafkaClient(address, timeout=kafka.TIMEOUT_S) as client:
-            await kafka_admin.delete_data(client)
-    elif service == "zookeeper":
-        async with ZooKeeperClient(address) as zookeeper:
-            for name in set(await zookeeper.children("/")) - {"zookeeper"}:
-                await zookeeper.delete(f"/{name}", recursive=True)
-    elif service == "consul":
-        async with httpx.AsyncClient(base_url=f"http://{address}", verify=False) as consul:
-            (await consul.delete("/v1/kv/?recurse")).raise_for_status()
-    else:
-        redis.client(*split_host_port(address)).flushall()
-
-
-if __name__ == "__main__":
-    asyncio.run(_reset(*sys.argv[1].split("=")))
 
 
 def start_proxies(*values: str) -> SupervisorProcess:

@@ -6,7 +6,6 @@ processes that have died, so an error always reaches the run that caused it.
 
 import asyncio
 import os
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field
@@ -116,7 +115,7 @@ class Application:
         """Choose how far the clock of the running apps is ahead after their next start."""
         for instance in self.instances.values():
             kept = instance.process.kept
-            instance.clock_variables = clock.variables(seconds, self.clock.trees([kept.root])) if clock and kept else {}
+            instance.clock_variables = clock.variables(seconds, self.clock.tree(kept.root)) if clock and kept else {}
 
     async def start_all(self) -> None:
         """Start the apps, without waiting for them."""
@@ -218,9 +217,9 @@ class Application:
 
     async def until(self, condition: Callable[[], bool], problem: Callable[[], str] | None = None) -> None:
         """Wait for a condition. Raises ApplicationError after the scenario's timeout."""
-        deadline = time.monotonic() + self._scenario.timeout
+        deadline = self.clock.fair_time + self._scenario.timeout
         while not condition():
-            if time.monotonic() > deadline:
+            if self.clock.fair_time > deadline:
                 reason = (problem or self._unrest)()
                 raise ApplicationError(f"after the timeout of {self._scenario.timeout:g} s, {reason}")
             await self.tick()

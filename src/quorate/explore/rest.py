@@ -6,14 +6,18 @@ procfs(5), all time is idle time.
 """
 
 import os
-from collections import defaultdict
+import time
 from collections.abc import Iterable
 from typing import Final
 
-from quorate.runtime.process.syscalls import read_procfs
+from quorate.runtime.process.syscalls import cpu_count, read_procfs
 
 TICK: Final = 0.025
-"""The seconds between two samples. A late sample counts no more, because the proxies were delayed with it."""
+"""The seconds between two samples."""
+_STEP_MAX: Final = 2 * TICK
+"""A later sample counts no more than this, because the proxies were delayed with it."""
+_SLOWDOWN_MAX: Final = 5.0
+"""The most by which load stretches a timeout. In a container, the load is that of the whole host."""
 _POLLING_RATE: Final = 0.1
 """The clock's speed while a busy application repeats an empty poll. A loop without a sleep is never idle."""
 
@@ -37,31 +41,52 @@ def _can_run(pid: int) -> bool:
 
 
 class IdleClock:
-    """The idle time of some process trees, in seconds."""
+    """The idle time of some process trees, in seconds.
+
+    It takes a step when each tree has been seen idle since the previous step. Under load, every timer keeps its
+    process waiting for a processor, so all trees are hardly ever idle at the same moment.
+    """
 
     def __init__(self) -> None:
         self.now = 0.0
+        self.fair_time = 0.0
+        """The time that has passed, divided by the load per processor. Timeouts use it."""
+        self._processors = cpu_count()
+        self._sampled_at = time.monotonic()
+        self._seen_idle: set[int] = set()
         self._parents: dict[int, int] = {}
+        self._children: dict[int, list[int]] = {}
 
     def sample(self, roots: Iterable[int], *, has_polled: bool) -> None:
-        """Account for one tick."""
-        if not any(_can_run(pid) for pid in self.trees(roots)):
-            self.now += TICK
+        """Account for the time since the previous sample."""
+        previous, self._sampled_at = self._sampled_at, time.monotonic()
+        step = min(self._sampled_at - previous, _STEP_MAX)
+        slowdown = min(max(1.0, os.getloadavg()[0] / self._processors), _SLOWDOWN_MAX)
+        self.fair_time += step / slowdown
+
+        self._list_processes()
+        awaited = set(roots) - self._seen_idle
+        self._seen_idle |= {root for root in awaited if not any(map(_can_run, self.tree(root)))}
+        if awaited <= self._seen_idle:
+            self._seen_idle.clear()
+            self.now += step
         elif has_polled:
             self.now += TICK * _POLLING_RATE
 
-    def trees(self, roots: Iterable[int]) -> list[int]:
-        """Return these processes and their descendants."""
+    def tree(self, root: int) -> list[int]:
+        """Return a process and its descendants, as of the latest sample."""
+        found = [root]
+        for pid in found:
+            found += [child for child in self._children.get(pid, ()) if child != root]
+        return found
+
+    def _list_processes(self) -> None:
         alive = _listed("/proc")
-        parents = {}
-        children = defaultdict(list)
+        if alive == self._parents.keys():
+            return
+        known, self._parents, self._children = self._parents, {}, {}
         for pid in alive:
             # A process gets another parent only when its own ends.
-            known = self._parents.get(pid)
-            parents[pid] = known if known is not None and known in alive else _status(str(pid))[1]
-            children[parents[pid]].append(pid)
-        self._parents = parents
-        found = list(roots)
-        for pid in found:
-            found += children.pop(pid, ())
-        return found
+            parent = known[pid] if known.get(pid) in alive else _status(str(pid))[1]
+            self._parents[pid] = parent
+            self._children.setdefault(parent, []).append(pid)

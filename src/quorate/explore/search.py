@@ -98,11 +98,18 @@ class Search:
         started = self._reported_at = time.monotonic()
         quick = deque(one for one in experiments if not one.kind.kills)
         kills = deque(one for one in experiments if one.kind.kills)
+        # A budget is spent on new causes first. Most wrong outcomes repeat one, and their restarts are slow.
+        postponed: deque[Experiment] = deque()
 
         async def serve(job: Job, number: int) -> None:
             preferred, other = (quick, kills) if number % _JOBS_PER_KILLER else (kills, quick)
-            while queue := preferred or other:
-                if finding := self.result.add(await examiner.examine(job, queue.popleft())):
+            while queue := preferred or other or postponed:
+                experiment = queue.popleft()
+                may_postpone = self._options.budget > 0 and queue is not postponed
+                trial = await examiner.examine(job, experiment, may_postpone=may_postpone)
+                if trial is None:
+                    postponed.append(experiment)
+                elif finding := self.result.add(trial):
                     self._found(finding)
                 self._report_progress()
                 if 0 < self._options.budget < time.monotonic() - started:
@@ -111,6 +118,8 @@ class Search:
         await together(serve(job, number) for number, job in enumerate(jobs, 1))
         if left := len(quick) + len(kills):
             self.result.notes.append(f"The budget ended before {left} of {self._planned} faults were tried.")
+        if postponed:
+            self.result.notes.append(f"The budget left {len(postponed)} similar wrong outcomes unconfirmed.")
         if len(self.result.having(Verdict.NOT_REACHED)) == len(self.result.trials):
             self.result.error = "no fault was reached: the application did not repeat the writes that were recorded"
 

@@ -2,11 +2,11 @@
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from quorate.explore.clock import MISSING, Clock
-from quorate.explore.findings import ActionResult, Trial, Verdict
+from quorate.explore.findings import ActionResult, Trial, Verdict, same_cause
 from quorate.explore.job import TIMER_WAIT, Job
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError
@@ -33,24 +33,35 @@ class Examiner:
     """The command of the search, to which ``--replay`` is added."""
     is_explained: Callable[[Trial], object]
     """Whether a confirmed finding has the same cause as a wrong outcome, which then needs no replay."""
+    _suspects: dict[Experiment, Trial] = field(default_factory=dict)
+    """The wrong outcomes that are confirmed or are being confirmed, as they were before any recovery."""
 
-    async def examine(self, job: Job, experiment: Experiment) -> Trial:
+    async def examine(self, job: Job, experiment: Experiment, *, may_postpone: bool) -> Trial | None:
+        """Return the verdict, or None to postpone the restarts for an outcome that resembles an earlier one."""
         started = time.monotonic()
         try:
-            trial = await self._decide(job, experiment)
+            trial = await self._reach(job, experiment)
+            if trial.verdict is Verdict.WRONG:
+                if may_postpone and any(same_cause(trial, known) for known in self._suspects.values()):
+                    return None
+                self._suspects[experiment] = trial
+                trial = await self._confirm(job, experiment, trial)
         except (ApplicationError, StoreBusyError) as error:
             job.needs_restart = True
             trial = replace(self._blank(experiment), verdict=Verdict.UNDECIDED, failure=str(error))
+        if trial.verdict is not Verdict.WRONG:
+            self._suspects.pop(experiment, None)
         return replace(trial, duration=time.monotonic() - started)
 
-    async def _decide(self, job: Job, experiment: Experiment) -> Trial:
+    async def _reach(self, job: Job, experiment: Experiment) -> Trial:
         first = await self._attempt(job, experiment, _RECOVERY_WAIT)
         if first.verdict is Verdict.NOT_REACHED:
             # An earlier fault may have ended a thread, or filled a cache.
             job.needs_restart = True
             first = await self._attempt(job, experiment, _RECOVERY_WAIT)
-        if first.verdict is not Verdict.WRONG:
-            return first
+        return first
+
+    async def _confirm(self, job: Job, experiment: Experiment, first: Trial) -> Trial:
         trial = await self._recovered(job, first)
         if trial.verdict is not Verdict.WRONG or self.is_explained(trial):
             return trial

@@ -63,8 +63,8 @@ def test_the_search_finds_both_bugs_of_the_naive_programs(environment: dict[str,
     done = run(EXPLORE_NAIVE, environment)
     sys.stdout.write(done.stdout)
     assert done.returncode == 1, done.stderr
-    counted = re.findall(r"WRONG OUTCOME: .* at kafka (\w+) .*\n.*\n.* but (\d+) were counted", done.stdout)
-    assert {(request, int(total) > 60) for request, total in counted} == {("Produce", False), ("OffsetCommit", True)}
+    assert "missing record outbox.event.order" in done.stdout
+    assert "amount is 6, expected 3" in done.stdout
 
 
 @pytest.mark.soak
@@ -74,7 +74,6 @@ def test_the_search_finds_nothing_with_the_outbox_and_the_inbox(environment: dic
     sys.stdout.write(done.stdout)
     assert done.returncode == 0, done.stderr
     for request in ("Produce", "OffsetCommit"):
-        assert re.search(rf"(?m)kafka {request} topic=outbox.event.order .* passed: \d+$", done.stdout)
-    assert not re.search("(error surfaced|stalled|not classified): ", done.stdout)
+        assert re.search(rf"kafka {request} .* \d+ passed", done.stdout)
     # A relay was killed after Kafka had stored its record, so the inbox had work to do.
-    assert "a record is doubled" in done.stdout
+    assert "Sent again with the same ids" in done.stdout

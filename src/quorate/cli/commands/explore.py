@@ -23,6 +23,7 @@ from quorate.explore.search import Options, Search
 from quorate.runtime.process import syscalls
 
 _NO_VERDICT: Final = 3
+_CLUSTER_TIMEOUT: Final = 300.0
 _KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(24 * 3600 * 1000)}
 """Kafka must accept the records of an app whose clock the search has advanced."""
 
@@ -116,7 +117,9 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
         sizes = {name: None if name in upstream else 1 for name in scenario.services}
         settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
         producer = Ensembles(sizes, upstream=upstream, settings=settings)
-    return ClusterDescription([producer], timeout=max(120.0, scenario.timeout))
+    # The search has its own proxies. It needs the cluster's only for upstream servers, and its clock for sessions.
+    faults = bool(upstream or {"zookeeper", "consul"} & set(producer.services))
+    return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 
 
 def _jobs(scenario: Scenario, arguments: argparse.Namespace) -> int:

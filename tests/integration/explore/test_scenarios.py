@@ -1,0 +1,75 @@
+"""``quorate explore`` in real processes: a bug of each kind, bad input, and the clean-up."""
+
+import signal
+import subprocess
+from pathlib import Path
+from xml.etree import ElementTree
+
+import psutil
+import pytest
+from tests.support.processes import restore_signals, wait_until
+from tests.support.scenarios import EXPLORE, QUICK, SERIAL, environment, explore, server, worker, write
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Path) -> None:
+    xml, page = tmp_path / "out/result.xml", tmp_path / "result.html"
+    output = explore(server(tmp_path, "count", QUICK), 1, "--jobs=2", f"--junit-xml={xml}", f"--html={page}")
+    assert "hold at web: redis SET count (go and go)" in output
+    assert "4 passed, 1 wrong" in output
+    assert len(ElementTree.parse(xml).findall(".//failure")) == 1
+    assert "<svg" in page.read_text()
+
+
+def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_rest(tmp_path: Path) -> None:
+    output = explore(worker(tmp_path, "compute"), 1, "--jobs=1", "--budget=0.001s")
+    assert "lost response at web: redis BRPOP jobs" in output
+    assert "missing Redis key done" in output
+    assert "The budget ended before 5 of 6 faults" in output
+    assert "did not move their clock" in output
+
+
+@pytest.mark.parametrize(
+    ("app", "action", "keys", "message"),
+    [
+        (
+            "echo no module; exit 4",
+            "true",
+            "",
+            "status 4 at its start, but must keep running. Its output:\n    no module",
+        ),
+        ("@ work mark", "true", "schema = 'exit 5'", "schema exited with status 5"),
+        ("@ work mark", "exit 6", "", "actions.go exited with status 6"),
+        ("@ work mark", "true", "check = 'false'", "without any fault, check exited with status 1"),
+        ("@ work mark", "@ mark", "", "no action made an app write"),
+        ("LISTEN=$PORT @ serve mark", "true", "", "no app sent a request to redis"),
+        ("LISTEN=$PORT @ serve grow", "@ ask", "", "members"),
+    ],
+    ids=["start", "schema", "action", "check", "no-write", "bypass", "unstable"],
+)
+def test_bad_input_is_never_a_clean_result(tmp_path: Path, app: str, action: str, keys: str, message: str) -> None:
+    assert message in explore(write(tmp_path, app, action, SERIAL + keys), 3, "--jobs=1")
+
+
+def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
+    daemon = 'python -c "import os, time; os.setsid(); time.sleep(999)"'
+    scenario = write(tmp_path, f"{daemon} & @ work mark", "touch acting; exec sleep 999")
+    (temporary := tmp_path / "tmp").mkdir()
+    command, variables = [*EXPLORE, str(scenario), "--jobs=1"], environment(TMPDIR=str(temporary))
+    with subprocess.Popen(command, env=variables, preexec_fn=restore_signals) as search:
+        try:
+            wait_until((tmp_path / "acting").exists, 120, "the action runs")
+            descendants = psutil.Process(search.pid).children(recursive=True)
+        finally:
+            search.send_signal(signal.SIGINT)
+        assert search.wait(120) == 130
+    wait_until(lambda: not any(map(_is_alive, descendants)), 60, "all processes have ended")
+    assert not [*temporary.glob("quorate-explore-*"), *temporary.glob("quorate-testing-*")]
+
+
+def _is_alive(process: psutil.Process) -> bool:
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False

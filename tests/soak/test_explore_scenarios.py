@@ -1,0 +1,65 @@
+"""Whole searches: the example scenarios with their corrected twins, and the bugs that are easy to miss."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+from tests.support.databases import why_no_postgres
+from tests.support.processes import ROOT
+from tests.support.scenarios import SERIAL, explore, server, worker
+
+from quorate.explore import clock
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
+
+
+@pytest.mark.parametrize("findings", [1, 0], ids=["bug", "twin"])
+@pytest.mark.parametrize("scenario", sorted(ROOT.glob("examples/scenarios/*.toml")), ids=lambda path: path.stem)
+def test_an_example_has_one_finding_and_its_twin_none(scenario: Path, findings: int) -> None:
+    if (
+        why_no_postgres()
+        or not clock.find_library()
+        or not all(map(shutil.which, ("psql", "curl", "kcat", "redis-cli")))
+    ):
+        pytest.skip("needs PostgreSQL, libfaketime, psql, curl, kcat and redis-cli: scripts/deps/install compat")
+    assert explore(scenario, findings, FIXED=str(1 - findings)).count("FINDING") == findings
+
+
+@pytest.mark.parametrize(
+    ("handler", "expected"),
+    [
+        ("transfer", "missing Redis key bob"),
+        ("scripts", "is 10, expected 5"),
+        ("seats", "lost response at web: redis MSETEX"),
+        ("locked", "extra Redis key lock"),
+    ],
+)
+def test_a_lost_response_exposes_the_bug(tmp_path: Path, handler: str, expected: str) -> None:
+    # With retry, half of an action is no finding, and only the script that is not idempotent remains.
+    keys = SERIAL + ("retry = true" if handler == "scripts" else "")
+    output = explore(server(tmp_path, handler, keys), 1, "--jobs=2")
+    assert expected in output
+    assert handler == "scripts" or "twice" not in output
+
+
+def test_a_retry_completes_half_an_action(tmp_path: Path) -> None:
+    explore(server(tmp_path, "transfer", SERIAL + "retry = true"), 0, "--jobs=2")
+
+
+def test_the_printed_lines_replay_and_accept_a_finding(tmp_path: Path) -> None:
+    output = explore(server(tmp_path, "transfer"), 1, "--jobs=1", "--budget=0.001s")
+    (replay,), (accept,) = re.findall(r"--replay (\w+)", output), re.findall("accept = .*", output)
+    assert "1 finding from 1 fault" in explore(server(tmp_path, "transfer"), 1, "--replay", replay)
+    assert "1 accepted" in explore(server(tmp_path, "transfer", SERIAL + accept), 0, "--replay", replay)
+
+
+def test_a_check_judges_ignored_data_after_the_setup(tmp_path: Path) -> None:
+    keys = """retry = true\nignore = ['count']\nsetup = '@ call SET count $START'\nenv = {START = '7'}
+        check = '@ expect count 7 2>/dev/null || @ expect count 8'"""
+    assert "count is not 8" in explore(server(tmp_path, "count", SERIAL + keys), 1, "--jobs=1", "--budget=0.001s")
+
+
+def test_a_sleep_amid_the_work_is_measured(tmp_path: Path) -> None:
+    output = explore(worker(tmp_path, "dawdle", "later = false\nraces = false"), 1, "--jobs=1", "--budget=0.001s")
+    assert "missing Redis key done" in output
