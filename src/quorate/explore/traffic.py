@@ -11,7 +11,7 @@ from quorate.explore.rest import IdleClock
 from quorate.explore.stores.messages import MessageStore
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
-from quorate.faults.director import Director, Exchange
+from quorate.faults.director import Director, Exchange, Fault
 from quorate.faults.request import RequestOutcome
 
 _READS_MAX: Final = 3
@@ -87,7 +87,7 @@ class Traffic:
                 found[point] = times
         return found
 
-    def before(self, point: Point, exchange: Exchange) -> kinds.Fault | None:
+    def before(self, point: Point, exchange: Exchange) -> Fault | None:
         request = exchange.request
         if not request.blocking or request.operation in _JOINS:
             self.pending[exchange] = self.clock.now
@@ -95,7 +95,7 @@ class Traffic:
             return self._fault(point, self.run.occurrences[point] + 1, exchange, at_response=False)
         return None
 
-    def after(self, sender: str, point: Point, exchange: Exchange, outcome: RequestOutcome) -> kinds.Fault | None:
+    def after(self, sender: str, point: Point, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         self.pending.pop(exchange, None)
         if not self._is_work(Signature(point, outcome)):
             self.has_polled = True
@@ -133,13 +133,13 @@ class Traffic:
         self._reads[signature] += 1
         return signature.outcome.effect or self._reads[signature] <= _READS_MAX
 
-    def _fault(self, point: Point, occurrence: int, exchange: Exchange, *, at_response: bool) -> kinds.Fault | None:
+    def _fault(self, point: Point, occurrence: int, exchange: Exchange, *, at_response: bool) -> Fault | None:
         run, experiment = self.run, self.run.experiment
         if experiment is None or run.fired or not exchange.can_fault or experiment.at_response != at_response:
             return None
         if point != experiment.step.point or occurrence < experiment.step.occurrence:
             return None
-        fault: kinds.Fault
+        fault: Fault
         if experiment.kind is Kind.LOST_RESPONSE:
             fault, label = kinds.DropResponse(), "response lost"
         elif experiment.kind is Kind.REFUSAL:
@@ -175,7 +175,7 @@ class Tap(Director):
     def _point(self, exchange: Exchange) -> Point:
         return Point.of(self._process, exchange.service, exchange.request.operation, exchange.request.names)
 
-    def arrived(self, exchange: Exchange) -> kinds.Fault | None:
+    def arrived(self, exchange: Exchange) -> Fault | None:
         point = self._point(exchange)
         self.services.add(point.service)
         self.sent.add(point)
@@ -185,7 +185,7 @@ class Tap(Director):
             self.is_consumer = True
         return self._traffic.before(point, exchange)
 
-    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> kinds.Fault | None:
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         if exchange.service == "kafka":
             self.groups.note(exchange.request)
         if exchange.request.operation == "OffsetCommit":

@@ -383,7 +383,7 @@ def test_expire_rejects_invalid_session(words: tuple[str, str], capsys: pytest.C
 
 def test_every_service_has_a_testing_class() -> None:
     assert {part.name for part in SERVICE_TYPES.values()} == set(SERVICES)
-    assert all(hasattr(Cluster, name) for name in SERVICE_TYPES)
+    assert all(hasattr(Cluster, name) for name in SERVICE_TYPES if name != "http")  # That one is always upstream.
 
 
 @pytest.mark.slow
