@@ -120,7 +120,7 @@ class Result:
     def finding_for(self, trial: Trial) -> Finding | None:
         """Return the finding that already explains a wrong outcome."""
         for finding in self.findings:
-            if any(_same_cause(trial, known) for known in finding.trials):
+            if any(same_cause(trial, known) for known in finding.trials):
                 return finding
         return None
 
@@ -128,7 +128,7 @@ class Result:
         return [trial for trial in self.trials if trial.verdict is verdict]
 
 
-def _same_cause(one: Trial, other: Trial) -> bool:
+def same_cause(one: Trial, other: Trial) -> bool:
     """Return whether one change of the application would probably cure both outcomes.
 
     A cause is a gap in one piece of code. Different faults in that gap damage the same data, and an earlier fault
@@ -155,8 +155,14 @@ def _same_cause(one: Trial, other: Trial) -> bool:
         return False  # Work that is lost and work that is repeated have opposite cures.
     if same_action:
         return damage <= other_damage or other_damage <= damage
-    # Several actions can share the code, such as the loop of a worker.
+    # Several actions can share the code, such as an error handler or the loop of a worker.
+    if _only_adds(one.difference) and one.difference.signature == other.difference.signature:
+        return True
     return one.point == other.point and bool(damage & other_damage)
+
+
+def _only_adds(difference: Difference) -> bool:
+    return all(change.kind is ChangeKind.EXTRA for change in difference.changes)
 
 
 def _doubles(difference: Difference) -> bool:

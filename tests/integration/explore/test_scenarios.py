@@ -52,6 +52,14 @@ def test_bad_input_is_never_a_clean_result(tmp_path: Path, app: str, action: str
     assert message in explore(write(tmp_path, app, action, SERIAL + keys), 3, "--jobs=1")
 
 
+@pytest.mark.soak
+def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_path: Path) -> None:
+    output = explore(worker(tmp_path, "mark"), 1, "--jobs=1", "--budget=60m")
+    assert "1 finding from 6 faults" in output
+    assert "also follows from" in output
+    assert "The budget" not in output
+
+
 def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
     daemon = 'python -c "import os, time; os.setsid(); time.sleep(999)"'
     scenario = write(tmp_path, f"{daemon} & @ work mark", "touch acting; exec sleep 999")

@@ -49,6 +49,13 @@ def test_one_finding_for_each_cause() -> None:
     assert result.add(wrong(DOUBLED))
 
 
+def test_an_error_handler_that_all_actions_share_is_one_cause() -> None:
+    logged = wrong(Change(ChangeKind.EXTRA, Entry(EntryKind.ROW, "errors", {})))
+    result = Result("shop")
+    assert result.add(logged)
+    assert not result.add(replace(logged, actions=[ActionResult("cancel", False)], point="web: UPDATE"))
+
+
 def test_the_reports() -> None:
     result = Result("shop")
     for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_REACHED)):
