@@ -35,6 +35,13 @@ def test_the_text_has_no_values() -> None:
     assert analyze("insert into t1\n values ('it''s', 1.5), ($1, $$a$$)").text == "insert into t1 values (?)"
 
 
+def test_long_lists_of_columns_do_not_hide_the_condition() -> None:
+    columns = ", ".join(f'"t"."{name}"' for name in "abcdef")
+    assert analyze(f'SELECT {columns} FROM "t" FOR UPDATE').text == "SELECT t.a, t.b, t.c, … FROM t FOR UPDATE"
+    update = "UPDATE t SET a=1, b=NULL, c=3, d='x'::uuid, e=5 WHERE id=1"
+    assert analyze(update).text == "UPDATE t SET a=?, b=NULL, c=?, … WHERE id=?"
+
+
 def test_any_text_is_accepted() -> None:
     """After an error, the adapter would pair later responses with the wrong requests."""
     words, generator = [*" ".join(CASES).split(), "prepare", "execute", *"();.,\"'\0"], random.Random(1)

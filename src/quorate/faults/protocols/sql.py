@@ -20,6 +20,9 @@ _COMMENT_OR_VALUE: Final = re.compile(
 )
 _LIST: Final = re.compile(r"\?(?:\s*,\s*\?)+")
 _EQUAL_ROWS: Final = re.compile(r"(\([^()]*\))(?:\s*,\s*\1)+")
+_QUOTED_WORD: Final = re.compile(r'"(\w+)"')
+_COLUMN: Final = r"[\w.]+(?: AS \w+| ?= ?[\w?:]+)?"
+_MANY_COLUMNS: Final = re.compile(rf"(?<![\w.])((?:{_COLUMN}, ?){{3}}){_COLUMN}(?:, ?{_COLUMN})+")
 _CACHED_LENGTH_MAX: Final = 16 << 10
 _SYNONYMS: Final = {"START": "BEGIN", "END": "COMMIT", "ABORT": "ROLLBACK", "TABLE": "SELECT", "VALUES": "SELECT"}
 _CHANGES: Final = ("insert", "update", "delete", "merge")
@@ -62,7 +65,13 @@ def analyze(sql: str) -> Script:
 
 @lru_cache(maxsize=1024)
 def _script(text: str) -> Script:
-    return Script([_statement(words) for words in _split(text) if words], " ".join(text.split()))
+    return Script([_statement(words) for words in _split(text) if words], _abridged(text))
+
+
+def _abridged(text: str) -> str:
+    """Shorten the lists of columns that an ORM writes, which would hide the table and the condition."""
+    line = _QUOTED_WORD.sub(r"\1", " ".join(text.split()))
+    return _MANY_COLUMNS.sub(r"\1…", line)
 
 
 def _words(text: str) -> Iterator[str]:
