@@ -4,6 +4,8 @@ from enum import Enum
 
 from quorate.explore.data import ChangeKind, Difference
 from quorate.explore.findings import Trial
+from quorate.explore.masks import NEW_ID
+from quorate.explore.payloads import TIME
 
 
 class Diagnosis(Enum):
@@ -66,7 +68,10 @@ def diagnose(trial: Trial) -> Diagnosis:
         return _diagnose_race(difference)
 
     kinds = {change.kind for change in difference.changes}
-    if ChangeKind.DOUBLED in kinds:
+    # Rows that have only ids and times all look alike. Beside other new data, one more of them is no sign of a copy.
+    copies = [change.entry for change in difference.changes if change.kind is ChangeKind.DOUBLED]
+    has_content = any(set(entry.fields.values()) - {NEW_ID, TIME} for entry in copies)
+    if has_content or (copies and ChangeKind.EXTRA not in kinds):
         return Diagnosis.DUPLICATE
     if all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in difference.changes):
         return Diagnosis.LOST_MESSAGE

@@ -153,12 +153,20 @@ def same_cause(one: Trial, other: Trial) -> bool:
         )
     if _doubles(one.difference) != _doubles(other.difference):
         return False  # Work that is lost and work that is repeated have opposite cures.
+    # A finding about bookkeeping, such as a logged error or a count of attempts, must not hide one about real damage.
+    if _only_adds(one.difference) != _only_adds(other.difference):
+        return False
+    damage, other_damage = _places(one.difference), _places(other.difference)
     if same_action:
         return damage <= other_damage or other_damage <= damage
     # Several actions can share the code, such as an error handler or the loop of a worker.
     if _only_adds(one.difference) and one.difference.signature == other.difference.signature:
         return True
     return one.point == other.point and bool(damage & other_damage)
+
+
+def _places(difference: Difference) -> set[str]:
+    return {place for change in difference.changes for place in change.places} or set(difference.impossible)
 
 
 def _only_adds(difference: Difference) -> bool:

@@ -15,6 +15,8 @@ ORDER = Entry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
 STALE = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={"id": "1", "paid": "true"}))
 DOUBLED = Change(ChangeKind.DOUBLED, ORDER)
 UNSENT = Change(ChangeKind.MISSING, Entry(EntryKind.RECORD, "events", {}))
+LOGGED = Change(ChangeKind.EXTRA, Entry(EntryKind.ROW, "errors", {}))
+MARKED = Change(ChangeKind.DOUBLED, Entry(EntryKind.ROW, "processed", {"id": "<id>", "at": "<time>"}))
 EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
 
 
@@ -30,6 +32,8 @@ def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial
     [
         (wrong(UNSENT), Diagnosis.LOST_MESSAGE),
         (wrong(DOUBLED), Diagnosis.DUPLICATE),
+        (wrong(MARKED), Diagnosis.DUPLICATE),
+        (wrong(MARKED, LOGGED, replace(STALE, kind=ChangeKind.CHANGED)), Diagnosis.WRONG_VALUE),
         (wrong(STALE), Diagnosis.LOST_WORK),
         (wrong(STALE, succeeded=False), Diagnosis.PARTIAL),
         (wrong(STALE, race=True), Diagnosis.LOST_UPDATE),
@@ -50,10 +54,18 @@ def test_one_finding_for_each_cause() -> None:
 
 
 def test_an_error_handler_that_all_actions_share_is_one_cause() -> None:
-    logged = wrong(Change(ChangeKind.EXTRA, Entry(EntryKind.ROW, "errors", {})))
+    logged = wrong(LOGGED)
     result = Result("shop")
     assert result.add(logged)
     assert not result.add(replace(logged, actions=[ActionResult("cancel", False)], point="web: UPDATE"))
+
+
+def test_a_finding_about_bookkeeping_hides_no_damage() -> None:
+    counted = Change(ChangeKind.CHANGED, ORDER, replace(ORDER, fields={**ORDER.fields, "attempts": "0"}))
+    result = Result("shop")
+    assert result.add(wrong(LOGGED))
+    assert result.add(wrong(counted))
+    assert result.add(wrong(LOGGED, STALE))
 
 
 def test_the_reports() -> None:
