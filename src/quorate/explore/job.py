@@ -38,6 +38,8 @@ class Job:
         self.servers = servers
         self.application = application
         self.quiet = scenario.quiet or QUIET_MIN
+        self.longest_sleep = self.quiet
+        """Unlike ``quiet``, this covers the polls of an app that is usually woken. Only wrong data waits for them."""
         self.seed: Sequence[Entry] = ()
         self.needs_restart = False
         """Whether the next run gets new processes, because an earlier one may have left its traces in them."""

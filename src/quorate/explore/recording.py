@@ -16,6 +16,8 @@ from quorate.explore.verdict import Judge, Observation
 
 _MARGIN: Final = 1.25
 """The factor by which a sleep may be longer than the one that was measured."""
+_WOKEN_WITHIN: Final = 0.1
+"""If work always goes on within this part of a poll's interval, something else wakes the app, such as NOTIFY."""
 _VARIABLES: Final = {
     "postgres": "DATABASE_URL",
     "kafka": "KAFKA_BOOTSTRAP_SERVERS",
@@ -51,10 +53,13 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     recordings = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT))
     _require_traffic(scenario, jobs)
     quiet = scenario.quiet or _measured_quiet(jobs[0], recordings)
-    for job in jobs:
-        job.quiet = quiet
     rivals = list(scenario.actions) if scenario.races else []
     recordings += await share(jobs, [*product(rivals, repeat=2), *singles, ()], partial(_record, quiet=quiet))
+    longest_pause = max(one.run.longest_pause for one in recordings)
+    is_woken = not scenario.quiet and longest_pause < quiet * _WOKEN_WITHIN
+    for job in jobs:
+        job.longest_sleep = quiet
+        job.quiet = QUIET_MIN + _MARGIN * longest_pause if is_woken else quiet
     judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept)
 
     steps = {name: _common_steps(name, recordings) for name in scenario.actions}

@@ -77,6 +77,7 @@ class Traffic:
     def note(self, sender: str, text: str) -> None:
         """Record what has happened to a process or an action."""
         self.run.events.append(Event(sender, "", text))
+        self.run.longest_silence = 0.0
         self.touch()
 
     def polls(self, process: str) -> dict[Point, list[float]]:
