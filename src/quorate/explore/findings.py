@@ -139,10 +139,14 @@ def same_cause(one: Trial, other: Trial) -> bool:
     if one.difference is None or other.difference is None:
         same_message = one.failure.partition("\n")[0] == other.failure.partition("\n")[0]
         return one.difference is other.difference and (same_message or one.point == other.point)
+
+    names, other_names = ([action.name for action in trial.actions] for trial in (one, other))
+    same_symptom = one.difference.signature == other.difference.signature
+    if one.race and same_symptom and set(names) & set(other_names):
+        return True  # Either side of a race can be the one that is held.
     if one.process != other.process:
         return False
 
-    names, other_names = ([action.name for action in trial.actions] for trial in (one, other))
     same_action = names[:1] == other_names[:1]
     damage, other_damage = _damage(one.difference), _damage(other.difference)
     if one.race:
@@ -156,17 +160,12 @@ def same_cause(one: Trial, other: Trial) -> bool:
     # A finding about bookkeeping, such as a logged error or a count of attempts, must not hide one about real damage.
     if _only_adds(one.difference) != _only_adds(other.difference):
         return False
-    damage, other_damage = _places(one.difference), _places(other.difference)
     if same_action:
         return damage <= other_damage or other_damage <= damage
     # Several actions can share the code, such as an error handler or the loop of a worker.
-    if _only_adds(one.difference) and one.difference.signature == other.difference.signature:
+    if _only_adds(one.difference) and same_symptom:
         return True
     return one.point == other.point and bool(damage & other_damage)
-
-
-def _places(difference: Difference) -> set[str]:
-    return {place for change in difference.changes for place in change.places} or set(difference.impossible)
 
 
 def _only_adds(difference: Difference) -> bool:
@@ -178,4 +177,4 @@ def _doubles(difference: Difference) -> bool:
 
 
 def _damage(difference: Difference) -> set[str]:
-    return {change.entry.resource for change in difference.changes} or set(difference.impossible)
+    return {place for change in difference.changes for place in change.places} or set(difference.impossible)

@@ -68,6 +68,13 @@ def test_a_finding_about_bookkeeping_hides_no_damage() -> None:
     assert result.add(wrong(LOGGED, STALE))
 
 
+def test_a_race_between_two_processes_is_one_cause_for_each_kind_of_damage() -> None:
+    result = Result("shop")
+    assert result.add(wrong(STALE, race=True))
+    assert not result.add(replace(wrong(STALE, race=True), process="worker", point="worker: UPDATE"))
+    assert result.add(replace(wrong(Change(ChangeKind.MISSING, ORDER), race=True), point="web: INSERT"))
+
+
 def test_the_reports() -> None:
     result = Result("shop")
     for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_REACHED)):
