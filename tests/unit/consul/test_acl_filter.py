@@ -124,6 +124,19 @@ def test_rights_that_end_while_a_list_is_built_show_nothing(cluster: Cluster) ->
         assert read(cluster, "health/state/any?filter=Node != z", "revoked") == ([], False)
 
 
+def test_clients_that_one_change_wakes_each_get_their_own_part() -> None:
+    cluster = Cluster(access=AclResolver(True, "root")).add_tokens({"some": writes("node")})
+    leader = cluster.leader
+    target = f"/v1/catalog/nodes?index={leader.request('GET', '/v1/catalog/nodes').index}"
+    calls = [leader.send("GET", target, token=token) for token in ("root", "some", "") * 3]
+    later = leader.send("GET", f"{target}000", token="root")
+    cluster.world.advance(0.1)
+    leader.put("/v1/txn", [node(name) for name in NAMES], "root")
+    cluster.world.advance(0.1)
+    assert [len(call.json) for call in calls] == [5, 1, 0] * 3
+    assert later.response is None
+
+
 TAKEOVERS = {
     "rename a node": node("shown-2", ID=HIDDEN_ID),
     "set a node": node("hidden"),

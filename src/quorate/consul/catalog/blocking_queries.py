@@ -25,6 +25,8 @@ _BATCH_SIZE: Final = 32
 """The number of clients that get a response before other work runs."""
 _READ_OPTIONS: Final = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
 """The parameters that do not select the entries of a list."""
+_Responses = dict[tuple[object, ...], tuple[int, Response]]
+"""An index and its response, by all that the response depends on in a request."""
 
 
 class CatalogQuery(BlockingQuery):
@@ -112,13 +114,11 @@ class Lists:
         return list(queries)
 
     def _changed(self, topics: tuple[Topic, ...]) -> None:
-        self.backend.backlog.run_parts(_in_batches(self._end_watch(topics), _ListQuery.wake))
+        self.backend.backlog.run_parts(_wake(self._end_watch(topics)))
 
     def request_body(self, query: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> None:
-        """Deliver the body to ``query``: from the cache, from a build in progress, or from a new one."""
-        if (body := self.backend.bodies.find(key, version)) is not None:
-            query.deliver(body)
-        elif (key, version) in self._building:
+        """Deliver the body to ``query``, from a build in progress or from a new one."""
+        if (key, version) in self._building:
             self._building[key, version].append(query)
         else:
             steps = self._build(query, key, version, rules)
@@ -143,13 +143,20 @@ class Lists:
             # A bug fails only these requests.
             log.exception("requests failed")
         del self._building[key, version]
-        yield from _in_batches(queries, lambda query: query.deliver(body))
+        for count, query in enumerate(queries, 1):
+            query.guarded(partial(query.deliver, body))
+            if count % _BATCH_SIZE == 0:
+                yield
 
 
-def _in_batches(queries: Sequence["_ListQuery"], call: Callable[["_ListQuery"], None]) -> Iterator[None]:
+def _wake(queries: Sequence["_ListQuery"]) -> Iterator[None]:
+    """Let the queries read again. Within a step, equal ones look up their response only once."""
+    responses: _Responses = {}
     for count, query in enumerate(queries, 1):
-        query.guarded(partial(call, query))
-        if count % _BATCH_SIZE == 0 or query.has_filter:
+        query.guarded(partial(query.wake, responses))
+        # Without a cached response, the query may have begun a build, which is enough for one step.
+        if count % _BATCH_SIZE == 0 or not (responses and query.finished):
+            responses.clear()
             yield
 
 
@@ -173,13 +180,25 @@ class _ListQuery(CatalogQuery):
         self._read_at: tuple[int, Rules | None] = 0, None
         """The index and the token's rules when the body was requested."""
 
-    def wake(self) -> None:
+    def wake(self, responses: _Responses) -> None:
         """Read again after a change, unless the timeout has already started a read."""
-        if self._watching:
-            self._watching = False
-            self.read()
+        if not self._watching:
+            return
+        self._watching = False
+        key = self._request.path, self._selection, self._extra, self._request.authorizer
+        known = responses.get(key)
+        if known is not None and self.is_satisfied_by(known[0]):
+            self.respond(known[1])
+        elif (response := self._look_up()) is not None:
+            responses[key] = self._read_at[0], response
+            self.respond(response)
 
     def read(self) -> None:
+        if (response := self._look_up()) is not None:
+            self.respond(response)
+
+    def _look_up(self) -> Response | None:
+        """Return the response if it is ready. Otherwise wait for a change, or for the body to be built."""
         backend, request = self._backend, self._request
         # The service may appear, with another spelling, while the query waits.
         service = backend.service_name(self.listing.service)
@@ -187,19 +206,21 @@ class _ListQuery(CatalogQuery):
         if not self.is_satisfied_by(index):
             self._watching = True
             self.watch()
-            return
+            return None
         self._read_at = index, request.authorizer.rules
         if not request.authorizer.allows_any(self.listing.resource) and not learns_of_hidden(request):
-            self.deliver(self.listing.empty)
-            return
+            return self._response(self.listing.empty)
         rules = _effective_rules(request.authorizer.rules, service)
         scope, version = backend.version_of(self.listing, service)
         key = request.path, self._selection, "" if rules is None else rules.digest, *scope
+        if (body := backend.bodies.find(key, version)) is not None:
+            return self._response(body)
         self._lists.request_body(self, key, version, rules)
+        return None
 
     def deliver(self, body: bytes | None) -> None:
         """Respond with the requested body. None means that building it has failed."""
-        index, rules = self._read_at
+        _, rules = self._read_at
         current = self._request.authorizer.rules
         if body is None:
             self.respond(error_response(500))
@@ -207,8 +228,11 @@ class _ListQuery(CatalogQuery):
             # The token may have lost rights while the body was built.
             self.read()
         else:
-            response = self._backend.response(index, body, self._extra)
-            self.respond(mark_filtered(self._request, response, isinstance(body, PartialBody)))
+            self.respond(self._response(body))
+
+    def _response(self, body: bytes) -> Response:
+        response = self._backend.response(self._read_at[0], body, self._extra)
+        return mark_filtered(self._request, response, isinstance(body, PartialBody))
 
     def watch(self) -> None:
         self._lists.join(tuple(self.listing.topics), self)
