@@ -22,7 +22,13 @@ from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.losses import MISSING, LossCheck
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import AbortedError, ConnectionBrokenError, HeuristicOutcomeError, InDoubtError
+from quorate.transactions.errors import (
+    AbortedError,
+    ConnectionBrokenError,
+    HeuristicOutcomeError,
+    InDoubtError,
+    ParticipantError,
+)
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.commit import decide
@@ -185,6 +191,38 @@ def test_lost_commit_is_resolved_from_the_row(
             with pytest.raises(AbortedError, match=f"{home}: the connection was reset"):
                 tx.commit()
     bank.check(moved=7 if lost == "response" else 0)
+
+
+@pytest.mark.parametrize("version", [0, 1])
+@pytest.mark.parametrize("lost", ["request", "response"])
+def test_retried_compare_and_set_does_not_take_its_own_write_for_a_conflict(
+    bank: Bank, version: int, lost: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with coordinator_in(bank, "orders") as coordinator:
+        log, execute = coordinator.engine.log, coordinator.executor.run
+        execute(log.check())
+        if version:
+            assert execute(log.write_register("p", "r", 0, b"old"))
+        use, losses = log.last_resource.pool.use, [lost]
+
+        def use_with_loss(work: Any) -> Any:
+            def attempt(session: Any) -> Any:
+                if not losses:
+                    return (yield from work(session))
+                if losses.pop() == "response":
+                    yield from work(session)
+                raise ConnectionBrokenError("the connection was reset")
+
+            return use(attempt)
+
+        monkeypatch.setattr(log.last_resource.pool, "use", use_with_loss)
+        if lost == "request":
+            assert execute(log.write_register("p", "r", version, b"new"))
+        else:
+            with pytest.raises(ParticipantError, match="lost during a write"):
+                execute(log.write_register("p", "r", version, b"new"))
+        assert not execute(log.write_register("p", "r", version, b"late"))
+        assert execute(log.read_register("p", "r")).value == b"new"
 
 
 def seem_restarted(bank: Bank) -> None:

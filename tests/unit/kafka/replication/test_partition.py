@@ -541,6 +541,23 @@ def test_proposal_that_the_controller_finds_outdated_is_not_sent_again() -> None
     assert bench.proposals() == []
 
 
+@pytest.mark.parametrize(
+    "response", [ErrorCode.INELIGIBLE_REPLICA, ErrorCode.REQUEST_TIMED_OUT, PartitionState(1, 5, 8, (1, 2), ())]
+)
+def test_response_to_an_old_proposal_does_not_settle_the_pending_one(response: ErrorCode | PartitionState) -> None:
+    bench, old = shrinking()
+    bench.lead(isr=(1, 2), partition_epoch=8)
+    bench.fetch(3, 5)
+    assert len(bench.proposal().isr) == 3
+    del bench.alive[3]
+    bench.write(1)
+    bench.fetch(2, 6)
+    bench.partition.on_alter_partition(bench.now, old, response)
+    bench.partition.tick(bench.now)
+    assert bench.committed == 5, "the controller may have added broker 3, which lacks the last record"
+    assert bench.proposals() == []
+
+
 def test_response_to_a_proposal_does_not_affect_a_former_leader() -> None:
     bench, proposal = shrinking()
     bench.follow(leader_epoch=6)
