@@ -46,6 +46,7 @@ AREAS = {
     ),
     "brokers": (
         "Requests from brokers to the controller",
+        "Envelope DefaultPrincipalData "
         "BrokerRegistration BrokerHeartbeat AlterPartition AllocateProducerIds AssignReplicasToDirs FetchSnapshot",
     ),
     "records": (

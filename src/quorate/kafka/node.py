@@ -117,7 +117,7 @@ class KafkaNode:
                 sweep_max,
                 has_partitions=self.folders.has_partitions,
             )
-            self.metadata.dispatcher.health = lambda request: self.health()
+            self.metadata.dispatcher.health = lambda request: self.health() if request.has_rights else None
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:
             copy = MetadataCopy(disks, f"{config.metadata_dir}/{kraft_import.FOLDER}", config.node_id)

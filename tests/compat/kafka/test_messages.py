@@ -26,6 +26,7 @@ GROUPS, TRANSACTIONS, CLIENTS, METADATA = (
 )
 CLIENT_RECORDS = (
     "ConsumerProtocol",
+    "DefaultPrincipalData",
     "EndTxnMarker",
     "KRaftVersion",
     "Snapshot",

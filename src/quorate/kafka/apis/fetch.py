@@ -46,6 +46,8 @@ _CURRENT_LEADER_FROM: Final = 16
 _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors for which the list of aborted transactions is empty instead of null."""
+_NOT_ALLOWED: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_ID)
+"""The errors of partitions that have not passed the ACLs. An unknown id has no name to check."""
 _READ_TIMEOUT: Final = 1 * SECOND
 """The time after its deadline for which a fetch that keeps files open waits for the reads of other partitions."""
 _PARTITIONS_PER_TURN: Final = 200
@@ -108,7 +110,7 @@ class FetchApi:
         self.by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
         self.linger = FetchLinger(thresholds)
         self._followers = FollowerSessions(config, replicas)
-        self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
+        self.sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
         self._woken: list[DelayedFetch] = []
         self._lingering: list[DelayedFetch] = []
 
@@ -125,7 +127,7 @@ class FetchApi:
             self._followers.fetch(request)
             return
         try:
-            session = self._sessions.of(request.connection, fetch_request, header.version, self.replicas.image.offset)
+            session = self.sessions.of(request.connection, fetch_request, header.version, self.replicas.image.offset)
         except KafkaError as error:
             request.send(write_fetch_response(header, (), 0, error.code))
             return
@@ -138,7 +140,7 @@ class FetchApi:
             self._lingering.append(fetch)
         else:
             fetch.poll(None)
-        if not fetch.completed:
+        if fetch.needs_deadline():
             self.deadlines.add(max(fetch_request.max_wait_ms, 0) * MILLISECOND, fetch)
 
     def poll_soon(self, fetch: "DelayedFetch") -> None:
@@ -249,6 +251,10 @@ class DelayedFetch:
         session.pending_fetch = self
         request.on_cancel = self.cancel
         request.force_complete = self.on_expiration
+
+    def needs_deadline(self) -> bool:
+        """Return False if the fetch is complete, or only collects denials. The purgatory would keep it in memory."""
+        return not self.completed and (not self._must_respond or self._request.has_rights)
 
     def cancel(self) -> None:
         """Respond now, because the client has disconnected or has sent another request in this session."""
@@ -474,6 +480,8 @@ class DelayedFetch:
             rows = self._all_rows()
         redirects = self._must_respond and header.version >= _CURRENT_LEADER_FROM
         nodes = add_current_leaders(api.replicas.image, self._request.listener, rows) if redirects else ()
+        if self._must_respond and self._denies(rows):
+            api.sessions.discard(session)
         parts = write_fetch_response(header, rows, session.id, 0, 0, nodes)
         session.busy_until = 0
         if (
@@ -487,6 +495,10 @@ class DelayedFetch:
         session.commits = 0
         self._end()
         self._request.send(parts)
+
+    def _denies(self, rows: list[FetchedPartition]) -> bool:
+        """Return whether the ACLs do not let the client read one of these partitions."""
+        return self._request.connection.authorizer is not None and any(row.error_code in _NOT_ALLOWED for row in rows)
 
     def _copy_slices(self) -> None:
         """Replace the file slices by their bytes, where that needs no disk access."""

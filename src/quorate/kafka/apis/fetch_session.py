@@ -3,7 +3,8 @@
 The broker remembers which partitions a client fetches, so each request and response carries only the changes.
 
 A session ends with its client's connection. Kafka keeps it, but no client continues a session after losing its
-connection.
+connection. It also ends with a response that denies a partition, so it keeps nothing that the client may not read.
+Dropping only that partition would be wrong: the client would not send it again, even after it got the right.
 
 A session also tracks which of its partitions are *ready*, which means that they may have changed. A replica marks its
 partition as ready when it changes. So the cost of a fetch depends on the changes, and not on the number of idle
@@ -235,10 +236,14 @@ class FetchSessionCache:
             self._end(session.id)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         if epoch > 0 and not session.cached_partitions:
-            # The consumer has removed its last partition. The id 0 in the response tells it that the session is over.
-            self._end(session.id)
-            session.id = 0
+            self.discard(session)  # The consumer has removed its last partition.
         return session
+
+    def discard(self, session: FetchSession) -> None:
+        """End a session. The id 0 in the response tells the client to send all its partitions again."""
+        self._end(session.id)
+        session.end()
+        session.id = 0
 
     def _new(self, connection: "RequestChannel", epoch: int, by_id: bool) -> FetchSession:
         """Return the session for a full fetch. Its id is 0 if the client wants no session or the cache is full."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
 from quorate.kafka.controller.topics import check_name
+from quorate.kafka.metadata import acls
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import PartitionState
@@ -102,9 +103,9 @@ class MetadataApis:
         image = self._image
         self._trim_cache()
         if topic_rows is None:
-            topics = [
-                _topic(request, topic, self._cached_partitions(request, topic)) for topic in image.topics.values()
-            ]
+            candidates = list(image.topics.values()) if request.has_rights else []
+            visible = [topic for topic in candidates if request.authorize(acls.DESCRIBE, acls.TOPIC, topic.name)]
+            topics = [_topic(request, topic, self._cached_partitions(request, topic)) for topic in visible]
         else:
             topics = [self._describe_topic_row(request, row) for row in topic_rows]
         if creates and self._zookeeper_errors:

@@ -3,6 +3,7 @@
 from quorate.kafka.protocol import Api
 
 VERSIONS = {
+    Api.ENVELOPE: 0,
     Api.FETCH: 17,
     Api.FETCH_SNAPSHOT: 1,
     Api.BROKER_REGISTRATION: 4,

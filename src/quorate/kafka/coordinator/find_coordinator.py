@@ -60,7 +60,8 @@ class FindCoordinatorApi:
             self._row(request, topic, key) for key in (message["coordinator_keys"] if batched else [message["key"]])
         ]
         request.respond({"coordinators": rows} if batched else rows[0])
-        if topic is not None and topic.name not in self._image.topics:
+        # A request without keys has passed no ACL, so it creates nothing.
+        if rows and topic is not None and topic.name not in self._image.topics:
             self.create(topic.name)
 
     def create(self, name: str) -> None:

@@ -5,7 +5,7 @@ node.
 """
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from quorate.common.health import Health
 from quorate.kafka.metadata.image import MetadataImage, MetadataListener
@@ -13,6 +13,9 @@ from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.errors import KafkaError
 from quorate.kafka.protocol.messages import Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.network.request import Request
 
 ResponseCallback = Callable[[Message | KafkaError], None]
 
@@ -26,13 +29,17 @@ class ControllerClient(Protocol):
 
     moved: Callable[[], None]
 
-    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
+    def request(
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: "Request | None" = None
+    ) -> None:
         """Send a request to the active controller, and retry after leader changes for ``timeout`` nanoseconds.
 
         ``callback`` is called once, on the event loop, and never from within this call. After a leader change, a write
         may have been executed twice. The response is then that of the second attempt, for example that the topic
         already exists. Errors for which the response has a field come in the response. REQUEST_TIMED_OUT and
         NOT_CONTROLLER come as a KafkaError.
+
+        ``client`` is the request that is being forwarded. Without it, the rights of this node apply.
         """
 
 

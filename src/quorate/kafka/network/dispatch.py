@@ -16,7 +16,10 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.network.unsupported import version_error
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
+from quorate.kafka.protocol.messages import check_items
 
+ITEMS_WITHOUT_RIGHTS: Final = 5000
+"""The maximum items in a request of a client that is denied everything. Each costs work, if only for its error."""
 _VERSION_CAPS: Final = {Api.FETCH: 17}
 """Caps on the advertised versions. Later versions imply support for tiered storage."""
 _ADVERTISED_FROM: Final = {Api.PRODUCE: 0}
@@ -54,6 +57,26 @@ def _drop_repeated_partitions(message: Message) -> None:
                 each for each in dict.fromkeys(topic["partition_indexes"]) if each not in seen_partitions
             ]
             seen_partitions.update(topic["partition_indexes"])
+
+
+def _decode(request: Request) -> None:
+    """Set ``request.message``, unless the handler decodes the request. Raises RemoteProtocolError."""
+    header, api = request.header, request.header.api
+    # An item has at least one byte.
+    if len(request.frame) > ITEMS_WITHOUT_RIGHTS and not request.has_rights:
+        try:
+            check_items(header, request.frame, request.body_offset, ITEMS_WITHOUT_RIGHTS)
+        except RemoteProtocolError as error:
+            raise RemoteProtocolError(f"no ACL allows {request.principal} anything, and {error}") from error
+    if api in _SELF_DECODING:
+        return
+    request.message = decode_request(header, request.frame, request.body_offset)
+    if api in _DEDUPLICATED:
+        field, key = _DEDUPLICATED[api]
+        if items := request.message[field]:
+            request.message[field] = list({key(item): item for item in items}.values())
+    if api in (Api.DESCRIBE_PRODUCERS, Api.OFFSET_FETCH):
+        _drop_repeated_partitions(request.message)
 
 
 class Dispatcher:
@@ -97,14 +120,8 @@ class Dispatcher:
             if api != Api.API_VERSIONS:
                 raise RemoteProtocolError(version_error(request, oldest, newest))
             handler = self._unsupported
-        elif api not in _SELF_DECODING:
-            request.message = decode_request(header, request.frame, request.body_offset)
-            if api in _DEDUPLICATED:
-                field, key = _DEDUPLICATED[api]
-                if items := request.message[field]:
-                    request.message[field] = list({key(item): item for item in items}.values())
-            if api in (Api.DESCRIBE_PRODUCERS, Api.OFFSET_FETCH):
-                _drop_repeated_partitions(request.message)
+        else:
+            _decode(request)
         if self.guard is None:
             handler(request)
         else:

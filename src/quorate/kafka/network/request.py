@@ -107,6 +107,12 @@ class Request:
         """The client's IP address."""
         return self.connection.host
 
+    @property
+    def has_rights(self) -> bool:
+        """False if the client is denied everything. No resource needs to be visited for such a client."""
+        authorizer = self.connection.authorizer
+        return authorizer is None or authorizer.has_rights(self.principal)
+
     def authorize(self, operation: int, type: int, name: str) -> bool:
         """Return whether the client may perform the operation on a resource. The codes are in ``metadata.acls``."""
         authorizer = self.connection.authorizer
@@ -171,6 +177,33 @@ class Request:
         self.on_cancel = self.force_complete = None
         self.response_parts = parts
         self.connection.response_ready(self)
+
+
+class ForwardedRequest(Request):
+    """A request that came in an Envelope. It has the identity of the broker's client, and not of the connection."""
+
+    __slots__ = ("_envelope", "_host", "_principal")
+
+    def __init__(
+        self, envelope: Request, header: RequestHeader, frame: bytes, body: int, principal: str, host: str
+    ) -> None:
+        super().__init__(envelope.connection, header, frame, body, {})
+        self._envelope = envelope
+        self._principal = principal
+        self._host = host
+
+    @property
+    def principal(self) -> str:
+        return self._principal
+
+    @property
+    def host(self) -> str:
+        return self._host
+
+    def send(self, parts: Sequence[Part]) -> None:
+        self.responded = True
+        frame = b"".join([part for part in parts if isinstance(part, bytes)])  # Only Fetch sends files.
+        self._envelope.respond({"response_data": frame[4:]})
 
 
 Handler = Callable[[Request], None]

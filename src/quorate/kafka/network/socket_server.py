@@ -38,6 +38,8 @@ IN_FLIGHT_MAX = 64
 """The maximum number of Produce requests of one connection that wait for replication at the same time."""
 _BUFFERED_MAX = 512 << 20
 """The limit on the total bytes of incomplete requests, unless ``queued.max.request.bytes`` is positive."""
+BYTES_WITHOUT_RIGHTS = 4 << 20
+"""The limit on an incomplete request of a client that is denied everything. Producers send 1 MiB by default."""
 STALL_TIMEOUT = 1 * MINUTE
 """A client is disconnected if an incomplete request, or the sending of a response, makes no progress for this long."""
 _IDLE_CHECK_MIN, _IDLE_CHECK_MAX = 100 * MILLISECOND, 10 * SECOND
@@ -135,12 +137,21 @@ class ClientConnection:
         frames.add(data)
         if frames.buffered_bytes != self._tracked:
             self._tracked = frames.buffered_bytes
+            if self._tracked > BYTES_WITHOUT_RIGHTS:
+                self._require_rights()
             server.track_buffered(self, self._tracked)
         if frames.complete and not self._scheduled:
             if server.arrivals.full():
                 self._yield_to_loop()
             else:
                 self._process_requests()
+
+    def _require_rights(self) -> None:
+        authorizer = self._server.authorizer
+        if authorizer is not None and not authorizer.has_rights(self.principal):
+            raise RemoteProtocolError(
+                f"no ACL allows {self.principal} anything, and its request has more than {BYTES_WITHOUT_RIGHTS} bytes"
+            )
 
     def writing_paused(self) -> None:
         self._write_paused = True

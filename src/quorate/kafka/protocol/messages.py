@@ -111,6 +111,11 @@ def decode_request(header: RequestHeader, frame: bytes, at: int) -> Message:
     return _decode(_api_name(header.api, "Request"), header.version, frame, at, REQUEST_ITEMS)[0]
 
 
+def check_items(header: RequestHeader, frame: bytes, at: int, limit: int) -> None:
+    """Raise RemoteProtocolError if the request body is malformed, or has more than ``limit`` items."""
+    _decode(_api_name(header.api, "Request"), header.version, frame, at, limit)
+
+
 def encode_response(header: RequestHeader, message: Message) -> bytes:
     """Encode the complete response frame, including its length. Raises LocalProtocolError."""
     out = bytearray()

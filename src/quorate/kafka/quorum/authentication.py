@@ -1,7 +1,8 @@
 """Authentication and authorization on the controller listener.
 
-If the listener uses SASL, both quorum members and Kafka clients must log in first. If there is an authorizer, only
-principals with CLUSTER_ACTION on the cluster are admitted. An admitted connection may send any request.
+If the listener uses SASL, both quorum members and Kafka clients must log in first. If there is an authorizer, the
+quorum's own protocol needs CLUSTER_ACTION on the cluster, which is checked whenever bytes arrive. Kafka requests are
+checked one by one, against ``apis.authorization.rules``.
 
 An admitted connection may carry the quorum's own protocol, so it cannot re-authenticate. It is closed when its SCRAM or
 OAUTHBEARER session expires, and the client connects again. Nodes log in with PLAIN, and are never interrupted.
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
+from quorate.consensus.paxos.handshake import MAGIC
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
@@ -37,7 +39,7 @@ def restricts_access(config: "ServerConfig") -> bool:
 
 
 class AuthenticatingEnvironment(DelegatingEnvironment):
-    """An ``Environment`` whose listeners pass on only authenticated and authorized connections.
+    """An ``Environment`` whose listeners pass on only the connections of authorized quorum members.
 
     Everything else is delegated to ``env``. ``watch`` must be called before the first connection arrives.
     """
@@ -46,12 +48,17 @@ class AuthenticatingEnvironment(DelegatingEnvironment):
         super().__init__(env)
         self._config = config
         self._requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")
-        self._authorizing = bool(config.get("authorizer.class.name"))
+        self.authorizer: Authorizer | None = None
 
-    def watch(self, image: MetadataImage) -> None:
-        """Set up SASL and the authorizer with the SCRAM credentials and ACLs of ``image``. Raises ConfigError."""
+    def watch(self, image: MetadataImage, accept_client: Callable[[], ClientConnection]) -> None:
+        """Set up SASL and the authorizer with the SCRAM credentials and ACLs of ``image``. Raises ConfigError.
+
+        ``accept_client`` returns the handler for an authenticated connection that carries Kafka requests.
+        """
         config = self._config
-        self.authorizer = Authorizer(image, *config.security.authorizer_settings())
+        self.accept_client = accept_client
+        if config.get("authorizer.class.name"):
+            self.authorizer = Authorizer(image, *config.security.authorizer_settings())
         self._sasl = SaslServerAuthenticator(self.inner, config, config.controller_listeners, image, renewable=False)
         dispatcher = Dispatcher(None, image, SUPPORTED)
         dispatcher.add(self._sasl.handlers())
@@ -71,7 +78,7 @@ class AuthenticatingEnvironment(DelegatingEnvironment):
 
     def is_authorized(self, login: ClientConnection) -> bool:
         """Return whether the principal has CLUSTER_ACTION on the cluster, or there is no authorizer."""
-        return not self._authorizing or self.authorizer.authorize(
+        return self.authorizer is None or self.authorizer.authorize(
             login.principal, login.host, CLUSTER_ACTION, CLUSTER, CLUSTER_NAME
         )
 
@@ -93,7 +100,8 @@ class _GuardedConnection:
         self._login: ClientConnection = guard.accept_login()
         self._login.hand_over = self._keep
         self._pipelined = b""
-        """The bytes that arrived together with the end of the login."""
+        """The bytes that arrived together with the end of the login, or that are too few to show the protocol."""
+        self._is_member = False
         self._handler: Handler = self._login
         self._connection: Connection | None = None
         self._expiry: Timer | None = None
@@ -104,27 +112,41 @@ class _GuardedConnection:
 
     def received(self, data: bytes) -> None:
         """Pass data to the current handler. Raises RemoteProtocolError if that does."""
-        if self._handler is self._login and self._guard.is_authenticated(self._login):
-            assert self._connection is not None
-            if not self._guard.is_authorized(self._login):
-                log.warning(
-                    "%s from %s is not authorized on the controller listener: add it to super.users, or allow it "
-                    "CLUSTER_ACTION",
-                    self._login.principal,
-                    self._login.host,
-                )
-                self._connection.abort()
-                return
-            if (expires_at := self._guard.expires_at(self._login)) is not None:
-                if expires_at <= self._guard.now():
-                    self._connection.abort()
-                    return
-                self._expiry = self._guard.call_at(expires_at, self._connection.abort)
-            self._login.closed("passed to the controller listener")
-            self._handler = self._accept()
-            self._handler.connected(self._connection)
+        connection, login = self._connection, self._login
+        assert connection is not None
+        is_new = self._handler is login and self._guard.is_authenticated(login)
+        if is_new:
             data, self._pipelined = self._pipelined + data, b""
+            if len(data) < len(MAGIC):
+                self._pipelined = data
+                return
+            self._is_member = data.startswith(MAGIC)
+        if self._is_member and not self._guard.is_authorized(login):
+            log.warning(
+                "%s from %s is not authorized to join the controllers' quorum: add it to super.users",
+                login.principal,
+                login.host,
+            )
+            connection.abort()
+            return
+        if is_new:
+            if (expires_at := self._guard.expires_at(login)) is not None:
+                if expires_at <= self._guard.now():
+                    connection.abort()
+                    return
+                self._expiry = self._guard.call_at(expires_at, connection.abort)
+            self._pass_on(connection)
         self._handler.received(data)
+
+    def _pass_on(self, connection: Connection) -> None:
+        self._login.closed("passed to the controller listener")
+        if self._is_member:
+            self._handler = self._accept()
+            self._handler.connected(connection)
+        else:
+            client = self._handler = self._guard.accept_client()
+            client.connected(connection)
+            client.set_authenticated(self._login.principal)
 
     def _keep(self, data: bytes) -> None:
         """Pass ``data`` on after the login's last response has been sent."""

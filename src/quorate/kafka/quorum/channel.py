@@ -12,7 +12,9 @@ from quorate.common.environment import Environment, Timer
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import NO_LEADER
 from quorate.kafka.metadata.interfaces import ResponseCallback
+from quorate.kafka.network import envelope
 from quorate.kafka.network.network_client import NodeConnection
+from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
 from quorate.kafka.timings import CONTROLLER_BACKOFF, CONTROLLER_SILENCE_MAX
@@ -28,10 +30,11 @@ _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_
 class _Call:
     """One request. ``sent`` is true while it is in flight, and ``done`` once it has a response or has timed out."""
 
-    def __init__(self, api: Api, message: Message, callback: ResponseCallback) -> None:
+    def __init__(self, api: Api, message: Message, callback: ResponseCallback, client: Request | None) -> None:
         self.api = api
         self.message = message
         self.callback = callback
+        self.client = client
         self.sent = False
         self.turn = 0
         """``ControllerChannel._turn`` when the request was last sent."""
@@ -73,8 +76,10 @@ class ControllerChannel:
         self._scheduled = False
         self._stopped = False
 
-    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
-        call = _Call(api, message, callback)
+    def request(
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: Request | None = None
+    ) -> None:
+        call = _Call(api, message, callback, client)
 
         def expire() -> None:
             self._end(call, KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller did not respond in time."))
@@ -130,7 +135,7 @@ class ControllerChannel:
                 self._env, address, f"node-{self._node}", self._connection_closed, CONTROLLER_SILENCE_MAX
             )
 
-        def on_response(response: Message | None) -> None:
+        def on_response(response: Message | KafkaError | None) -> None:
             if response is None:
                 self._on_response(call, KafkaError(ErrorCode.NOT_CONTROLLER))
             elif call.api in _INTERNAL or is_not_controller(response):
@@ -139,7 +144,16 @@ class ControllerChannel:
                 # The client may next ask this broker about what it has just created.
                 self._catch_up(link, lambda: self._on_response(call, response))
 
-        link.send_request(call.api, VERSIONS[call.api], call.message, on_response)
+        version = VERSIONS[call.api]
+
+        def on_envelope(response: Message | None) -> None:
+            on_response(None if response is None else envelope.unwrap_response(call.api, version, response))
+
+        if call.client is None or call.client.connection.authorizer is None:
+            link.send_request(call.api, version, call.message, on_response)
+        else:
+            wrapped = envelope.wrap(call.api, version, call.message, call.client)
+            link.send_request(Api.ENVELOPE, VERSIONS[Api.ENVELOPE], wrapped, on_envelope)
 
     def _connection_closed(self, link: NodeConnection) -> None:
         if self._links.get(link.address) is link:

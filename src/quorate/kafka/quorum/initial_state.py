@@ -160,6 +160,9 @@ class _Search:
         def on_response(response: Message | None) -> None:
             if response is None or self._stopped:
                 return
+            if response["error_code"]:
+                link.abort()  # This node lacks CLUSTER_ACTION there, which the other one logs for the quorum's link.
+                return
             row = response["topics"][0]["partitions"][0]
             log_end = row["snapshot_id"]["epoch"], row["snapshot_id"]["end_offset"]
             if row["error_code"] == ErrorCode.NONE:

@@ -19,14 +19,18 @@ from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import BROKER_LOGGER
 from quorate.kafka.metadata.interfaces import ControllerClient
+from quorate.kafka.network import envelope
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.error_response import controller_error_response, upgrade_request
+from quorate.kafka.network.error_response import FORWARDED, controller_error_response, upgrade_request
 from quorate.kafka.network.request import Request, RequestChannel
 from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, KafkaError, Message
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.security.authorizer import Authorizer
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
+
+_FORWARDABLE = {*FORWARDED, Api.CREATE_ACLS, Api.DELETE_ACLS, Api.ALTER_CONFIGS, Api.INCREMENTAL_ALTER_CONFIGS}
 
 
 class ControllerApis:
@@ -40,7 +44,7 @@ class ControllerApis:
         apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.leader_handlers, *HANDLERS}
         self.dispatcher.add(dict.fromkeys(apis, self._run))
         self.dispatcher.add(service.fetch_apis.handlers())
-        self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
+        self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe, Api.ENVELOPE: self._run_forwarded})
         acls = AclApis(service.image, ForwardingManager(controllers), bool(config.get("authorizer.class.name")))
         self.dispatcher.add({Api.DESCRIBE_ACLS: acls.describe})
         self._local_configs = AlterConfigsApis(config, service.image, controllers).handlers()
@@ -50,6 +54,28 @@ class ControllerApis:
         self._brokers: dict[RequestChannel, int] = {}
         """The id of the broker on each connection."""
         self.accept = self._connections.accept(config.controller_listeners[0].name)
+
+    def enforce(self, authorizer: Authorizer) -> None:
+        """Check the rights for each request."""
+        # Imported here, so that the many nodes without an authorizer start faster.
+        from quorate.kafka.apis.authorization.rules import CONTROLLER_RULES, guard
+
+        self._connections.authorizer = authorizer
+        self.dispatcher.guard = guard(self._service.image, CONTROLLER_RULES)
+
+    def _run_forwarded(self, request: Request) -> None:
+        """Handle Envelope: run the request inside it with the rights of the broker's client."""
+        try:
+            forwarded = envelope.unwrap(request)
+        except KafkaError as error:
+            request.fail(error.code)
+            return
+        if forwarded.header.api not in _FORWARDABLE:
+            request.fail(ErrorCode.INVALID_REQUEST)
+        elif not self._service.leading:
+            request.fail(ErrorCode.NOT_CONTROLLER)  # This node's ACLs may be outdated.
+        else:
+            self.dispatcher.run(forwarded)
 
     def _describe(self, request: Request) -> None:
         """Handle DescribeCluster for tools with ``--bootstrap-controller`` (KIP-919). Any controller can respond."""

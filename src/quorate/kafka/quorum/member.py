@@ -151,8 +151,10 @@ class ControllerMember:
         self.dispatcher = self._apis.dispatcher
         self._host.links.fallback = self._apis.accept
         if self._authentication is not None:
-            self._authentication.watch(self.image)
-            self.listen(self._authentication.authorizer)
+            self._authentication.watch(self.image, self._apis.accept)
+            if (authorizer := self._authentication.authorizer) is not None:
+                self.listen(authorizer)
+                self._apis.enforce(authorizer)
 
     def _create_controller(self, env: Environment, replica: LogReplica) -> QuorumController:
         self.service = QuorumController(

@@ -76,6 +76,7 @@ class MetadataObserver:
         self._catching_up: dict[Callable[[], None], int] = {}
         """The callbacks of ``_catch_up``, each with the offset that the image must reach."""
         self._stopped = False
+        self._denied = False
 
     @property
     def problem(self) -> str | None:
@@ -122,7 +123,7 @@ class MetadataObserver:
                 then()
 
         def on_response(response: Message | None) -> None:
-            if response is None:
+            if response is None or response["error_code"]:
                 finish()
             elif then in self._catching_up:
                 self._catching_up[then] = response["responses"][0]["partitions"][0]["high_watermark"] - 1
@@ -166,8 +167,21 @@ class MetadataObserver:
         request = _fetch_request(self.image.offset + 1, timings.METADATA_FETCH_WAIT // MILLISECOND) | self._positions()
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
+    def _is_denied(self, response: Message) -> bool:
+        """Return whether the controller has denied a fetch. If so, disconnect, which tries the next after a pause."""
+        was_denied, self._denied = self._denied, response["error_code"] == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+        if self._denied and self._link is not None:
+            if not was_denied:
+                log.warning(
+                    "the controller at %s:%d does not authorize this broker: add its principal to super.users there, "
+                    "or allow it CLUSTER_ACTION",
+                    *self._link.address,
+                )
+            self._link.abort()
+        return self._denied
+
     def _on_fetch(self, response: Message | None) -> None:
-        if response is None or self._stopped:
+        if response is None or self._stopped or self._is_denied(response):
             return
         partition = response["responses"][0]["partitions"][0]
         controllers = {row["node_id"]: (row["host"], row["port"]) for row in response["node_endpoints"]}
@@ -237,7 +251,7 @@ class MetadataObserver:
 
     def _on_snapshot(self, response: Message | None) -> None:
         restorer = self._restorer
-        if response is None or restorer is None or self._stopped:
+        if response is None or restorer is None or self._stopped or self._is_denied(response):
             return
         partition = response["topics"][0]["partitions"][0]
         if partition["error_code"] != ErrorCode.NONE:

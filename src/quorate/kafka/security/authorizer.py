@@ -31,6 +31,8 @@ _IMPLIED_BY: Final = {
 """For an operation, the operations whose permission implies it."""
 _CACHE_MAX: Final = 100_000
 """The maximum number of cached decisions."""
+_PRINCIPALS_MAX: Final = 10_000
+"""The maximum number of cached results of ``has_rights``."""
 _CACHED_NAME_MAX: Final = 255
 """Decisions about resource names with more characters are not cached, because clients choose the names."""
 _PROBE_NAME: Final = "hardcode"
@@ -50,10 +52,24 @@ class Authorizer:
         self._super_users = super_users
         self._allow_if_no_acl = everyone
         self._cache: dict[tuple[str, str, int, int, str], bool] = {}
+        self._has_allow_entry: dict[str, bool] = {}
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if delta.acls or delta.is_snapshot:
             self._cache.clear()
+            self._has_allow_entry.clear()
+
+    def has_rights(self, principal: str) -> bool:
+        """Return False if the principal is denied everything, whatever the resource and the host."""
+        if self._allow_if_no_acl or principal in self._super_users:
+            return True
+        found = self._has_allow_entry.get(principal)
+        if found is None:
+            found = any(acl.permission == ALLOW for acl in self._image.acls.of_principal(principal))
+            if len(self._has_allow_entry) >= _PRINCIPALS_MAX:
+                self._has_allow_entry.clear()
+            self._has_allow_entry[principal] = found
+        return found
 
     def authorize(self, principal: str, host: str, operation: int, type: int, name: str) -> bool:
         """Return whether the principal may perform the operation on a resource. ``host`` is the client's IP address."""
@@ -62,6 +78,8 @@ class Authorizer:
         key = (principal, host, operation, type, name)
         found = self._cache.get(key)
         if found is None:
+            if not self.has_rights(principal):
+                return False  # Such a client must not fill the cache.
             if len(name) > _CACHED_NAME_MAX:
                 return self._decide(*key)
             if len(self._cache) >= _CACHE_MAX:

@@ -10,13 +10,15 @@ from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selector
 
 ACL_LOG_GROUPING = 1 * MINUTE
 """The time within which equal denials are grouped into one log entry."""
+_LOGGED_NAME_MAX = 1024
+"""The characters of a user or channel name that the log keeps. Clients without rights choose these names."""
 
 
 class AclLogEntry:
     """One entry of ACL LOG."""
 
     def __init__(self, reason: str, target: str, username: str, client: str, now: int) -> None:
-        self.key = reason, target, username
+        self.key = reason, target[:_LOGGED_NAME_MAX], username[:_LOGGED_NAME_MAX]
         self.client = client
         """The client's line in CLIENT LIST."""
         self.created = now

@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from tests.compat.kafka.api_versions.session import BOTH, CONTROLLER, TIMEOUT_MS, UNKNOWN_ID, Session, case
 
 from quorate.kafka.controller.metadata_fetch import TOPIC, TOPIC_ID
-from quorate.kafka.protocol import Api, Message
+from quorate.kafka.protocol import Api, Message, decode_response, encode_request
+from quorate.kafka.protocol.messages import pack
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1.0"}
 MISSING_FEATURES = ("kraft.version", "share.version", "streams.version")
@@ -254,3 +255,17 @@ def fetch_snapshot(session: Session) -> None:
     (partition,) = session.success(topics=[{"name": TOPIC, "partitions": [{}]}])["topics"][0]["partitions"]
     assert len(partition["unaligned_records"]) == partition["size"] > 0
     session.failure(topics=[{"name": TOPIC, "partitions": [{"position": 1 << 40}]}])
+
+
+@case(Api.ENVELOPE, 0, 0, [CONTROLLER], compared=False)
+def envelope(session: Session) -> None:
+    api = Api.LIST_PARTITION_REASSIGNMENTS
+    fields: Message = {
+        "request_data": encode_request(api, 0, 7, None, {"timeout_ms": TIMEOUT_MS})[4:],
+        "client_host_address": bytes((127, 0, 0, 1)),
+    }
+    principal = pack("DefaultPrincipalData", 0, {"type": "User", "name": "ANONYMOUS"})
+    data = session.success(**fields, request_principal=principal)["response_data"]
+    correlation_id, response = decode_response(api, 0, data)
+    assert (correlation_id, response["error_code"]) == (7, 0)
+    session.failure(**fields, request_principal=b"")

@@ -198,7 +198,9 @@ class Broker:
         self.position = self.position._replace(offset=self.position.offset + 1)
         self.replicas.metadata_changed(self.image, delta)
 
-    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
+    def request(
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: object = None
+    ) -> None:
         self.requests[api].append(ControllerRequest(message, callback))
 
     # ---- the replicas

@@ -242,7 +242,7 @@ def test_one_denied_topic_keeps_all_partitions_out_of_a_transaction() -> None:
 
 def test_old_versions_of_delete_topics_are_split_too() -> None:
     handled, response = run(Api.DELETE_TOPICS, 5, {"topic_names": ["ok", "no"]}, [(DELETE, TOPIC)])
-    assert (handled["topic_names"], handled["topics"]) == ([], named("ok"))
+    assert (handled["topic_names"], handled["topics"]) == ([], [{"name": "ok", "topic_id": NO_ID}])
     assert column(response["responses"], "name", "error_code") == [("no", NO_TOPIC)]
 
 

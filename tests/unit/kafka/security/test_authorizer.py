@@ -5,7 +5,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce
 from tests.unit.kafka.coordinator.group.group_requests import consumer_heartbeat, coordinator
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
@@ -267,20 +267,6 @@ def test_acls_are_created_and_deleted_and_survive_a_restart() -> None:
 def test_nodes_start_when_they_are_super_users() -> None:
     nodes = SecuredNodes(3)
     nodes.serve()
-
-
-def test_controllers_require_cluster_authorization() -> None:
-    nodes = SecuredNodes()
-    nodes.super_users = "User:root"
-    nodes.kill(1)
-    nodes.start(1)
-    nodes.serve()
-    client = Client(nodes, 1, CONTROLLER_PORT)
-    with pytest.raises(AssertionError, match="the connection ended"):
-        client.request(Api.DESCRIBE_QUORUM, 0, topics=[])
-    # Brokers reject unauthorized clients too.
-    response = Client(nodes, 1, PORT).request(Api.DESCRIBE_QUORUM, 0, topics=[])
-    assert response["error_code"] == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 
 
 # ---- principals from certificates

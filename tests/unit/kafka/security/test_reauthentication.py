@@ -207,8 +207,7 @@ def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest
 @pytest.mark.slow
 def test_broker_that_the_controller_does_not_authorize_says_so(caplog: pytest.LogCaptureFixture) -> None:
     SecuredNodes(1, AUTHORIZER).advance(10)
-    assert f"CONTROLLER at 10.0.0.1:{CONTROLLER_PORT}: connection reset by peer; its log may say why" in caplog.text
-    assert "User:node from 10.0.0.2 is not authorized on the controller listener" in caplog.text
+    assert caplog.text.count(f"at 10.0.0.1:{CONTROLLER_PORT} does not authorize this broker") == 3, "once for each"
 
 
 @pytest.mark.setting("allow.everyone.if.no.acl.found", "super.users", "authorizer.class.name")

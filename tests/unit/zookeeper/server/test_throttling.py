@@ -10,6 +10,7 @@ from tests.support.zookeeper_wire import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.connection import PENDING_MAX, ClientConnection
 from quorate.zookeeper.server.server import Replication, Server
@@ -19,10 +20,12 @@ def request(op: int, body: bytes) -> bytes:
     return pack_buffer(struct.pack(">ii", 1, op) + body)
 
 
-def connected() -> tuple[Clock, Server, ClientConnection, FakeConnection]:
+def connected(logins: Logins = NO_LOGINS) -> tuple[Clock, Server, ClientConnection, FakeConnection]:
     """Connect a client to a follower that never commits."""
     clock = Clock()
-    server = Server(clock, 1, RequestSettings(), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None)
+    server = Server(
+        clock, 1, RequestSettings(logins=logins), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None
+    )
     server.follow(cast(Replication, SimpleNamespace(following=False, epoch=0)))
     client = server.accept()
     connection = FakeConnection(clock, client)

@@ -189,6 +189,9 @@ def filter_response(response_field: str, name: str, type: int) -> Rule:
                 row for row in response.get(response_field) or () if request.authorize(DESCRIBE, type, row[name])
             ]
 
+        if not request.has_rights:
+            request.respond({response_field: []})
+            return
         if type != GROUP or not request.authorize(DESCRIBE, CLUSTER, CLUSTER_NAME):
             request.add_response_hook(amend)
         handler(request)

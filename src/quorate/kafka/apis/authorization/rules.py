@@ -52,6 +52,7 @@ from quorate.kafka.metadata.acls import (
     ALTER_CONFIGS,
     CLUSTER,
     CLUSTER_ACTION,
+    CLUSTER_NAME,
     DELETE,
     DESCRIBE,
     DESCRIBE_CONFIGS,
@@ -188,11 +189,43 @@ RULES: Final[dict[Api, Rule]] = {
 }
 """The rule of every API that brokers serve. A request without a rule fails."""
 
+_NODES_ONLY: Final = require(CLUSTER_ACTION, CLUSTER)
 
-def guard(image: MetadataImage) -> Callable[[Request, Handler], None]:
+
+def _describe_controllers(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize DescribeCluster on a controller: for administrators (KIP-919), and nodes that look for the voters."""
+    if request.authorize(ALTER, CLUSTER, CLUSTER_NAME) or request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
+        describe_cluster(request, image, handler)
+    else:
+        request.fail(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+
+
+def _fetch_metadata(request: Request, image: MetadataImage, handler: Handler) -> None:
+    if request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
+        handler(request)
+    else:
+        request.fail(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)  # Old versions have an error only for each partition.
+
+
+CONTROLLER_RULES: Final[dict[Api, Rule]] = {
+    **RULES,
+    Api.DESCRIBE_CLUSTER: _describe_controllers,
+    Api.FETCH: _fetch_metadata,
+    Api.FETCH_SNAPSHOT: _NODES_ONLY,
+    Api.ENVELOPE: _NODES_ONLY,
+    Api.BROKER_REGISTRATION: _NODES_ONLY,
+    Api.BROKER_HEARTBEAT: _NODES_ONLY,
+    Api.ALTER_PARTITION: _NODES_ONLY,
+    Api.ASSIGN_REPLICAS_TO_DIRS: _NODES_ONLY,
+    Api.ALLOCATE_PRODUCER_IDS: _NODES_ONLY,
+}
+"""The rules on the controller listener: those of the brokers, and those for what only a controller serves."""
+
+
+def guard(image: MetadataImage, rules: dict[Api, Rule] = RULES) -> Callable[[Request, Handler], None]:
     """Return a function that runs a handler under the rule of its request's API."""
 
     def run(request: Request, handler: Handler) -> None:
-        RULES[request.header.api](request, image, handler)
+        rules[request.header.api](request, image, handler)
 
     return run

@@ -23,6 +23,7 @@ from quorate.kafka.metadata.acls import (
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, MetadataImage
 from quorate.kafka.metadata.image import GROUP as GROUP_CONFIG
 from quorate.kafka.metadata.image import TOPIC as TOPIC_CONFIG
+from quorate.kafka.network.error_response import upgrade_request
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, Message
 
@@ -85,7 +86,8 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
     if not message["topics"]:
         # Filter before the handler runs. Otherwise its cursor could name a hidden topic.
         first = message["cursor"]["topic_name"] if message["cursor"] else ""
-        names = [name for name in image.topics if name >= first and request.authorize(DESCRIBE, TOPIC, name)]
+        candidates = image.topics if request.has_rights else {}
+        names = [name for name in candidates if name >= first and request.authorize(DESCRIBE, TOPIC, name)]
         message["topics"] = [{"name": name} for name in names]
         if first not in names:
             message["cursor"] = None
@@ -121,7 +123,7 @@ def create_topics(request: Request, image: MetadataImage, handler: Handler) -> N
     def amend(response: Message) -> None:
         """Hide the configs of topics on which the client lacks DESCRIBE_CONFIGS."""
         for row in response["topics"]:
-            if not row["error_code"] and not request.authorize(DESCRIBE_CONFIGS, TOPIC, row["name"]):
+            if not row.get("error_code") and not request.authorize(DESCRIBE_CONFIGS, TOPIC, row["name"]):
                 row.update(topic_config_error_code=code, num_partitions=-1, replication_factor=-1, configs=[])
 
     request.add_response_hook(amend)
@@ -137,11 +139,7 @@ def create_topics(request: Request, image: MetadataImage, handler: Handler) -> N
 
 def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Authorize DeleteTopics: DELETE on each topic."""
-    message = request.message
-    if message.get("topic_names"):
-        # Older versions list the topics in this field.
-        message["topics"] = [{"name": name} for name in message["topic_names"]]
-        message["topic_names"] = []
+    upgrade_request(request.header.api, request.message)
 
     def unknown(row: Message) -> bool:
         """Return whether the id is unknown here. Its ACLs cannot be checked then, yet the controller may know it."""

@@ -4,6 +4,20 @@ Fields with tags from 100 are Quorate's own (see ``quorum.broker_lifecycle``). A
 """
 
 TABLE = """
+EnvelopeRequest 0-0 flexible 0+
+  request_data bytes
+  request_principal bytes?
+  client_host_address bytes
+
+EnvelopeResponse 0-0 flexible 0+
+  response_data bytes?
+  error_code i16
+
+DefaultPrincipalData 0-0 flexible 0+
+  type string
+  name string
+  token_authenticated bool
+
 BrokerRegistrationRequest 0-4 flexible 0+
   broker_id i32
   cluster_id string

@@ -42,7 +42,9 @@ class Controllers:
         self.requests: list[tuple[Api, Message]] = []
         self.error: KafkaError | None = None
 
-    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
+    def request(
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: object = None
+    ) -> None:
         self.requests.append((api, message))
         rows = [
             {"resource_type": row["resource_type"], "resource_name": row["resource_name"], "error_message": None}

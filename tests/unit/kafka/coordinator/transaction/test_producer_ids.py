@@ -16,7 +16,14 @@ class Controllers:
     def __init__(self) -> None:
         self.waiting: list[Callable[[Message | KafkaError], None]] = []
 
-    def request(self, api: Api, message: Message, callback: Callable[[Message | KafkaError], None], _: int) -> None:
+    def request(
+        self,
+        api: Api,
+        message: Message,
+        callback: Callable[[Message | KafkaError], None],
+        _: int,
+        client: object = None,
+    ) -> None:
         assert (api, message) == (Api.ALLOCATE_PRODUCER_IDS, {"broker_id": 1, "broker_epoch": 5})
         self.waiting.append(callback)
 
