@@ -221,5 +221,9 @@ def test_the_router_checks_the_right_of_every_endpoint_that_is_not_listed_here(t
             # A valid request for the log would never end, and Consul answers 403 for an unknown ID.
             if not (only_reads and path.endswith("/")):
                 assert (call(method, f"{path}?loglevel=invalid", READER) != 403) == only_reads, (method, path)
+        assert call("DELETE", "/v1/operator/raft/peer?id=other", READER) == 403
+        with closing(HTTPConnection("127.0.0.1", 8500, timeout=5)) as connection:
+            connection.request("PUT", "/v1/snapshot", headers={"Content-Length": str(16 << 20)})
+            assert connection.getresponse().status == 403, "a large body is refused before it is sent"
     for right, listed in ((PUBLIC, WITHOUT_TOKEN), (PER_RESOURCE, CHECKED_BY_HANDLER)):
         assert {path.removeprefix("/v1/") for path, one in endpoints if one.right is right} == set(listed.split())

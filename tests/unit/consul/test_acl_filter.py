@@ -55,6 +55,7 @@ def cluster() -> Cluster:
             "services": ALL_SERVICES + writes("node"),
             "all": ALL_NODES + ALL_SERVICES,
             "revoked": writes("node", "service"),
+            "most": ALL_NODES + ALL_SERVICES + 'service "hidden" { policy = "deny" }',
             "none": "",
         }
     )
@@ -86,6 +87,7 @@ def test_an_entry_needs_read_access_to_everything_that_it_names(cluster: Cluster
 def test_access_to_all_of_one_type_does_not_cover_the_other(cluster: Cluster) -> None:
     assert read(cluster, "health/service/shown", "services") == (["shown"], True)
     assert read(cluster, "health/service/HIDDEN", "nodes") == ([], True)
+    assert read(cluster, "health/node/shown", "most") == (["shown"], True)
     assert read(cluster, "health/node/shown", "nodes") == (["shown"], True)
     assert read(cluster, "catalog/services?filter=Node != x", "nodes") == (["shown"], False)
 
