@@ -187,6 +187,8 @@ def test_lost_commit_is_resolved_from_the_row(
         move(tx)
         if lost == "response":
             tx.commit()
+            remembered = [commit.gtid.text for commit in coordinator.engine.log.commits]
+            assert remembered == [tx.gtid], "the log knows the commit as its own, to restore it after a failover"
         else:
             with pytest.raises(AbortedError, match=f"{home}: the connection was reset"):
                 tx.commit()
