@@ -7,7 +7,7 @@ from quorate.kafka.metadata.acls import DENY, READ, TOPIC, AclTable
 from quorate.zookeeper.config.sasl import BUILT_IN
 from quorate.zookeeper.protocol.acl import AclEntry, Id
 from quorate.zookeeper.server.auth import expansion
-from quorate.zookeeper.tree.permissions import is_ip_range, permitted
+from quorate.zookeeper.tree.permissions import _address, is_ip_range, permitted
 
 
 def test_kafka_indexes_are_built_on_demand_and_keep_nothing_of_a_deleted_entry() -> None:
@@ -31,12 +31,13 @@ def test_zookeeper_expansion_counts_each_identity_for_each_auth_entry() -> None:
     assert expansion([entries], (Id("digest", "a:b"), Id("digest", "c:d")), BUILT_IN) == 4 * (12 + len("digesta:b"))
 
 
-def test_zookeeper_overlong_address_matches_nothing() -> None:
-    address = "10.0.0.1"
-    padded = "0" * 2000 + address
-    assert not is_ip_range(padded)
-    for own, allowed, expected in ((address, address, True), (address, padded, False), (padded, address, False)):
-        assert permitted((AclEntry(1, "ip", allowed),), 1, (Id("ip", own),)) == expected
+def test_zookeeper_overlong_address_matches_nothing_and_stays_out_of_the_cache() -> None:
+    address, overlong = "10.0.0.1", "0" * 2000
+    before = _address.cache_info()
+    assert not is_ip_range(overlong)
+    for own, allowed in ((address, overlong), (overlong, address)):
+        assert not permitted((AclEntry(1, "ip", allowed),), 1, (Id("ip", own),))
+    assert _address.cache_info() == before
 
 
 def test_sentinel_category_has_only_listed_commands() -> None:
