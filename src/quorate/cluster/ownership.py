@@ -11,6 +11,9 @@ therefore has a seal with two proofs, either of which is enough:
   bring them along. They outlast a move, and need no home directory, which a container may lack.
 - The user's secret from ``$XDG_STATE_HOME/quorate``. It outlasts a copy and a restore. Git ignores the seal, so a
   folder that is committed does not publish the secret.
+
+A checkout or a pull can put a stranger's files into a sealed folder, even an ignored one. So a folder is also refused
+while Git tracks a file in it.
 """
 
 import fcntl
@@ -30,6 +33,8 @@ _PROOFS: Final = "proofs"
 _ANCHOR: Final = ".gitignore"
 """The seal's file whose inode and change time are a proof."""
 _PROOFS_BYTES_MAX: Final = 256
+_PLACEHOLDERS: Final = (".gitignore", ".gitkeep")
+"""The files that Git may track in a data folder. Nothing reads them."""
 
 
 def state_folder() -> Path:
@@ -38,13 +43,14 @@ def state_folder() -> Path:
 
 
 def require(folder: str) -> None:
-    """Raise UsageError unless the user has created or adopted an existing folder."""
+    """Raise UsageError unless the user has created or adopted an existing folder, and Git has added nothing."""
     _require_private(folder)
     if not _is_sealed(Path(folder, SEAL)):
         raise UsageError(
             f"the data folder {folder} was not created by you on this machine, and its files can run programs; "
             f"name another with --data-dir, or if you trust it, start it once with `quorate up --adopt`"
         )
+    _require_untracked(folder)
 
 
 def claim(folder: str, temporary: bool) -> None:
@@ -71,7 +77,7 @@ def adopt(folder: str, temporary: bool = False) -> None:
     seal.unlink(missing_ok=True)
     seal.mkdir(0o700)
     make_key(str(seal / _ANCHOR), [b"*"])
-    proofs = [_place(seal)]
+    proofs = [_inode_proof(seal)]
     if not temporary:
         with suppress(OSError, UsageError):  # The secret exists already, or the user has no home directory.
             state_folder().mkdir(0o700, parents=True, exist_ok=True)
@@ -98,6 +104,45 @@ def _require_private(folder: str) -> None:
     )
 
 
+def _require_untracked(folder: str) -> None:
+    """Raise UsageError if a repository around the folder tracks a file in it."""
+    path = Path(folder).resolve()
+    # Git's own search would stop at files that look like a bare repository, which a branch can add.
+    work_trees = [parent for parent in (path, *path.parents) if os.path.exists(parent / ".git")]
+    for work_tree in work_trees:
+        for name in _tracked_files(work_tree, path):
+            if os.path.basename(name) not in _PLACEHOLDERS:
+                raise UsageError(
+                    f"Git tracks {name!r} in the data folder {folder}, so it may be a stranger's, and it can run "
+                    f"programs; name another folder with --data-dir, or if you trust all its files, run "
+                    f"`git rm -r --cached {shlex.quote(str(path))}`"
+                )
+
+
+def _tracked_files(work_tree: Path, folder: Path) -> list[str]:
+    """Return the files of ``folder`` in Git's index. There are none if Git is missing or refuses the repository."""
+    import subprocess  # Imported here, so that commands start faster.
+
+    # In a hook, Git's variables name another index.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
+    # The repository's configuration must run no program, either as a transport or as a file monitor.
+    environment["GIT_ALLOW_PROTOCOL"] = ""
+    pattern = f":(literal,icase){folder.relative_to(work_tree)}"
+    command = ["git", "-C", str(work_tree), "-c", "core.fsmonitor=", "ls-files", "-z", "--", pattern]
+    try:
+        listed = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    except OSError:
+        return []
+    names = os.fsdecode(listed.stdout).split("\0")[:-1]
+    # Whether ``Data`` is the folder ``data`` depends on the file system.
+    depth = len(folder.relative_to(work_tree).parts)
+    return [name for name in names if _is_same(work_tree.joinpath(*name.split("/")[:depth]), folder)]
+
+
+def _is_same(path: Path, folder: Path) -> bool:
+    return os.path.exists(path) and path.samefile(folder)
+
+
 def _is_sealed(seal: Path) -> bool:
     try:
         # A link could borrow the seal of another folder, or the secret itself.
@@ -106,12 +151,12 @@ def _is_sealed(seal: Path) -> bool:
             if not has_type(status.st_mode) or status.st_uid != os.geteuid():
                 return False
         proofs = set(_read(seal / _PROOFS))
-        return not proofs.isdisjoint(_read(state_folder() / "secret")) or _place(seal) in proofs
+        return not proofs.isdisjoint(_read(state_folder() / "secret")) or _inode_proof(seal) in proofs
     except OSError:
         return False
 
 
-def _place(seal: Path) -> bytes:
+def _inode_proof(seal: Path) -> bytes:
     status = (seal / _ANCHOR).lstat()
     return b"%d:%d" % (status.st_ino, status.st_ctime_ns)
 

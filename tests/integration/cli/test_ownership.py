@@ -17,6 +17,7 @@ from quorate.errors import UsageError
 from quorate.runtime.process import interpreter
 
 REFUSAL = "quorate up --adopt"
+needs_git = pytest.mark.skipif(not shutil.which("git"), reason="Git is not installed")
 
 
 def create(path: Path) -> Path:
@@ -72,6 +73,45 @@ def test_a_link_cannot_borrow_a_seal(cloned: Path, tmp_path: Path, name: str) ->
     (cloned / name).symlink_to(own / name)
     with pytest.raises(UsageError, match=REFUSAL):
         create(cloned)
+
+
+def git(work_tree: Path, *arguments: str) -> None:
+    environment = {"PATH": os.environ["PATH"]}
+    subprocess.run(["git", *arguments], cwd=work_tree, env=environment, check=True, capture_output=True)
+
+
+@needs_git
+@pytest.mark.parametrize("name", ["settings.json", "postgres/1/data/postgresql.auto.conf", "link"])
+def test_a_file_from_git_is_refused_in_an_own_folder(
+    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    git(tmp_path, "init")
+    data = create(tmp_path / "app" / "data")
+    if name == "link":
+        (data / name).symlink_to("../outside")
+    else:
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).touch()
+    git(tmp_path, "add", str(data / name))
+    # Neither of these hides the repository.
+    git(data, "init", "--bare")
+    monkeypatch.setenv("GIT_INDEX_FILE", str(tmp_path / "missing"))
+    with pytest.raises(UsageError, match=f"Git tracks 'app/data/{name}'"):
+        create(data)
+    git(tmp_path, "rm", "-r", "--cached", str(data))
+    create(data)
+
+
+@needs_git
+def test_a_folder_in_a_repository_is_usable_and_git_runs_no_program(tmp_path: Path) -> None:
+    git(tmp_path, "init")
+    create(tmp_path / "data")
+    for name in ("data/.gitignore", "data.txt"):
+        (tmp_path / name).touch()
+        git(tmp_path, "add", name)
+    git(tmp_path, "config", "core.fsmonitor", "touch ran")
+    create(tmp_path / "data")
+    assert not (tmp_path / "ran").exists()
 
 
 def test_a_copy_is_usable(tmp_path: Path) -> None:
