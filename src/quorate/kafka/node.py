@@ -147,18 +147,20 @@ class KafkaNode:
         lifecycle = self.broker.lifecycle
         return "it is recovering its logs. Wait for that" if lifecycle is None else lifecycle.problem
 
-    def health(self) -> Health:
-        """Return the evidence for ``quorate status``. It takes time proportional to the number of partitions."""
+    def readiness(self) -> Health:
+        """Return the part of ``health`` that a readiness check needs, which a client without rights gets too."""
         image, quorum = self.metadata.image, self.metadata.health()
         brokers = [str(broker) for broker in sorted(image.brokers) if not image.brokers[broker].fenced]
+        view = {CLUSTER: image.cluster_id, **quorum.view, "brokers": ", ".join(brokers)}
+        return quorum._replace(problem=self.problem, view=view)
+
+    def health(self) -> Health:
+        """Return the evidence for ``quorate status``. It takes time proportional to the number of partitions."""
+        image, readiness = self.metadata.image, self.readiness()
         partitions = partition_problems(image, TopicConfigs(self.config, image), self.config.node_id)
         if self.broker is not None:
             partitions += log_problems(self.config, self.broker.replicas, self.broker.coordinators)
-        return quorum._replace(
-            problem=self.problem,
-            cluster_problems=[*quorum.cluster_problems, *partitions],
-            view={CLUSTER: image.cluster_id, **quorum.view, "brokers": ", ".join(brokers)},
-        )
+        return readiness._replace(cluster_problems=[*readiness.cluster_problems, *partitions])
 
     def _metadata_failed(self, reason: str) -> None:
         """Stop without a controlled shutdown, during which the broker would serve on outdated metadata."""
@@ -273,8 +275,9 @@ class Broker:
             self.dispatcher.check = sasl.check
 
         def health(request: Request) -> Health | None:
-            is_open = request.listener not in sasl.max_bytes
-            return node.health() if is_open or sasl.is_authenticated(request.connection) else None
+            if request.listener in sasl.max_bytes and not sasl.is_authenticated(request.connection):
+                return None
+            return node.health() if request.has_rights else node.readiness()
 
         self.dispatcher.health = health
         self.connections = SocketServer(env, config, self.dispatcher.run)

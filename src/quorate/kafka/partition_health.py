@@ -1,4 +1,4 @@
-"""The problems of partitions that ``quorate status`` reports. It names no user's topic, because it needs no ACL."""
+"""The problems of partitions that ``quorate status`` reports. It names no user's topic, because any ACL suffices."""
 
 from collections.abc import Collection
 from typing import Final

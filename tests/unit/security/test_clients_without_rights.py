@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from tests.support.clock import Clock
@@ -23,6 +24,7 @@ from tests.unit.kv.test_connections import server_of
 from tests.unit.sentinel.client_bench import Bench
 from tests.unit.zookeeper.server import test_throttling as zookeeper
 
+from quorate.common.health import KAFKA_REQUEST
 from quorate.kafka.metadata.acls import READ
 from quorate.kafka.network import dispatch, socket_server
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -163,6 +165,21 @@ def test_kafka_keeps_nothing_of_the_requests(port: int, zookeeper_mode: bool) ->
     send_all(1)
     with keeps_at_most(80_000):
         send_all(50)
+
+
+@pytest.mark.parametrize("port", [PORT, CONTROLLER_PORT])
+def test_status_probe_examines_partitions_only_for_a_client_with_rights(port: int) -> None:
+    nodes = closed_node()
+    for client, examinations in ((Client(nodes, 1, port), 0), (logged_in(nodes, "root", "r"), 1)):
+        # The client cannot decode the response to a request that it has not encoded.
+        with (
+            patch("quorate.kafka.node.partition_problems", return_value=[]) as examine,
+            patch.object(client, "received") as received,
+        ):
+            client.send(len(KAFKA_REQUEST).to_bytes(4) + KAFKA_REQUEST)
+            nodes.advance(0.1)
+        assert received.called
+        assert examine.call_count == examinations
 
 
 def test_kafka_buffers_a_large_request_only_for_a_client_with_rights() -> None:

@@ -10,6 +10,7 @@ from typing import Final
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.interfaces import ControllerClient
+from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
@@ -37,8 +38,8 @@ class AutoTopicCreationManager:
         self._controllers = controllers
         self._in_flight: set[str] = set()
 
-    def create(self, names: Iterable[str]) -> None:
-        """Begin to create topics. A failure is only logged."""
+    def create(self, names: Iterable[str], client: Request | None = None) -> None:
+        """Begin to create topics, with the rights of ``client`` or else the broker's. A failure is only logged."""
         new_topics = sorted(set(names) - self._in_flight)
         if not new_topics:
             return
@@ -50,9 +51,11 @@ class AutoTopicCreationManager:
                 log.warning("cannot create topic %s: %s", ", ".join(new_topics), response)
                 return
             for row in response["topics"]:
-                if row["error_code"] not in _CREATED:
+                if row["error_code"] == ErrorCode.TOPIC_AUTHORIZATION_FAILED and client is None:
+                    log.warning("cannot create topic %s: add this broker's principal to super.users", row["name"])
+                elif row["error_code"] not in _CREATED:
                     log.info("cannot create topic %s: %s", row["name"], row["error_message"])
 
         topics = [self.custom_topics.get(name) or {"name": name, **self._default} for name in new_topics]
         message = {"topics": topics, "timeout_ms": TIMEOUT // MILLISECOND, "validate_only": False}
-        self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT)
+        self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT, client)

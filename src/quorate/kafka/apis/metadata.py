@@ -96,7 +96,7 @@ class MetadataApis:
         creates = bool(missing and self._auto_create and message.get("allow_auto_topic_creation", True))
         self._respond(request, topic_rows, creates)
         if creates:
-            self._creator.create(missing)
+            self._creator.create(missing, request)
 
     def _respond(self, request: Request, topic_rows: list[Message] | None, creates: bool = False) -> None:
         """Respond with the requested topics, or with all for None. With ``creates``, missing ones are being created."""

@@ -37,7 +37,7 @@ class Bench:
         config.values = {ZOOKEEPER_ERRORS: zookeeper_errors}
         source: Any = self
         self.created: list[str] = []
-        creator: Any = SimpleNamespace(create=self.created.extend)
+        creator: Any = SimpleNamespace(create=lambda names, client: self.created.extend(names))
         self.apis = MetadataApis(config, source, creator)
         dispatcher = Dispatcher(1, self.image, {})
         dispatcher.add(self.apis.handlers())

@@ -83,6 +83,14 @@ def test_broker_forwards_with_the_principal_and_host_of_its_client(nodes: Secure
     assert alice.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=[resource])["responses"][0]["error_code"] == 0
 
 
+def test_broker_creates_a_topic_on_first_use_with_the_rights_of_its_client(nodes: SecuredNodes) -> None:
+    grant(connect(nodes, "root", 2, SECURED), acl("t", ALL))
+    alice = connect(nodes, "alice", 2, SECURED)
+    alice.request(Api.METADATA, 9, topics=[{"name": "t"}], allow_auto_topic_creation=True)
+    nodes.advance(1)
+    assert create(alice, "t") == ErrorCode.TOPIC_ALREADY_EXISTS
+
+
 def test_controller_checks_an_envelope_and_its_contents(nodes: SecuredNodes) -> None:
     grant(connect(nodes, "root"), acl("t", CREATE))
     node = connect(nodes, "node")
