@@ -126,6 +126,26 @@ def test_rights_that_end_while_a_list_is_built_show_nothing(cluster: Cluster) ->
         assert read(cluster, "health/state/any?filter=Node != z", "revoked") == ([], False)
 
 
+def test_a_management_token_that_is_demoted_while_a_list_is_built_sees_nothing() -> None:
+    cluster = Cluster(access=AclResolver(True, "root"))
+    cluster.leader.put("/v1/txn", [node("hidden")], "root")
+
+    def demote(entry: object) -> bool:
+        cluster.leader.requests[-1].authorizer = Authorizer(rules=Rules([], False))
+        return True
+
+    with patch.object(query_params, "compile_filter", lambda *_: demote):
+        assert read(cluster, "catalog/nodes?filter=Node != demoted", "root") == ([], False)
+
+
+def test_only_a_reader_of_a_service_learns_that_it_is_in_the_mesh() -> None:
+    leader = Cluster(access=AclResolver(True, "root")).add_tokens({"some": writes("node", "service")}).leader
+    native = {"Service": "hidden", "Connect": {"Native": True}}
+    leader.put("/v1/catalog/register", {"Node": "shown", "Address": "10.0.0.1", "Service": native}, "root")
+    assert leader.request("GET", "/v1/health/connect/hidden", token="root").status == 501
+    assert leader.get("/v1/health/connect/hidden", "some") == []
+
+
 def test_clients_that_one_change_wakes_each_get_their_own_part() -> None:
     cluster = Cluster(access=AclResolver(True, "root")).add_tokens({"some": writes("node")})
     leader = cluster.leader
