@@ -55,6 +55,7 @@ def cluster() -> Cluster:
             "services": ALL_SERVICES + writes("node"),
             "all": ALL_NODES + ALL_SERVICES,
             "revoked": writes("node", "service"),
+            "most": ALL_NODES + ALL_SERVICES + 'service "hidden" { policy = "deny" }',
             "none": "",
         }
     )
@@ -86,6 +87,7 @@ def test_an_entry_needs_read_access_to_everything_that_it_names(cluster: Cluster
 def test_access_to_all_of_one_type_does_not_cover_the_other(cluster: Cluster) -> None:
     assert read(cluster, "health/service/shown", "services") == (["shown"], True)
     assert read(cluster, "health/service/HIDDEN", "nodes") == ([], True)
+    assert read(cluster, "health/node/shown", "most") == (["shown"], True)
     assert read(cluster, "health/node/shown", "nodes") == (["shown"], True)
     assert read(cluster, "catalog/services?filter=Node != x", "nodes") == (["shown"], False)
 
@@ -122,6 +124,39 @@ def test_rights_that_end_while_a_list_is_built_show_nothing(cluster: Cluster) ->
 
     with patch.object(query_params, "compile_filter", lambda *_: revoke):
         assert read(cluster, "health/state/any?filter=Node != z", "revoked") == ([], False)
+
+
+def test_a_management_token_that_is_demoted_while_a_list_is_built_sees_nothing() -> None:
+    cluster = Cluster(access=AclResolver(True, "root"))
+    cluster.leader.put("/v1/txn", [node("hidden")], "root")
+
+    def demote(entry: object) -> bool:
+        cluster.leader.requests[-1].authorizer = Authorizer(rules=Rules([], False))
+        return True
+
+    with patch.object(query_params, "compile_filter", lambda *_: demote):
+        assert read(cluster, "catalog/nodes?filter=Node != demoted", "root") == ([], False)
+
+
+def test_only_a_reader_of_a_service_learns_that_it_is_in_the_mesh() -> None:
+    leader = Cluster(access=AclResolver(True, "root")).add_tokens({"some": writes("node", "service")}).leader
+    native = {"Service": "hidden", "Connect": {"Native": True}}
+    leader.put("/v1/catalog/register", {"Node": "shown", "Address": "10.0.0.1", "Service": native}, "root")
+    assert leader.request("GET", "/v1/health/connect/hidden", token="root").status == 501
+    assert leader.get("/v1/health/connect/hidden", "some") == []
+
+
+def test_clients_that_one_change_wakes_each_get_their_own_part() -> None:
+    cluster = Cluster(access=AclResolver(True, "root")).add_tokens({"some": writes("node")})
+    leader = cluster.leader
+    target = f"/v1/catalog/nodes?index={leader.request('GET', '/v1/catalog/nodes').index}"
+    calls = [leader.send("GET", target, token=token) for token in ("root", "some", "") * 3]
+    later = leader.send("GET", f"{target}000", token="root")
+    cluster.world.advance(0.1)
+    leader.put("/v1/txn", [node(name) for name in NAMES], "root")
+    cluster.world.advance(0.1)
+    assert [len(call.json) for call in calls] == [5, 1, 0] * 3
+    assert later.response is None
 
 
 TAKEOVERS = {

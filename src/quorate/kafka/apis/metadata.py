@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
 from quorate.kafka.controller.topics import check_name
+from quorate.kafka.metadata import acls
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import PartitionState
@@ -95,16 +96,16 @@ class MetadataApis:
         creates = bool(missing and self._auto_create and message.get("allow_auto_topic_creation", True))
         self._respond(request, topic_rows, creates)
         if creates:
-            self._creator.create(missing)
+            self._creator.create(missing, request)
 
     def _respond(self, request: Request, topic_rows: list[Message] | None, creates: bool = False) -> None:
         """Respond with the requested topics, or with all for None. With ``creates``, missing ones are being created."""
         image = self._image
         self._trim_cache()
         if topic_rows is None:
-            topics = [
-                _topic(request, topic, self._cached_partitions(request, topic)) for topic in image.topics.values()
-            ]
+            candidates = list(image.topics.values()) if request.has_rights else []
+            visible = [topic for topic in candidates if request.authorize(acls.DESCRIBE, acls.TOPIC, topic.name)]
+            topics = [_topic(request, topic, self._cached_partitions(request, topic)) for topic in visible]
         else:
             topics = [self._describe_topic_row(request, row) for row in topic_rows]
         if creates and self._zookeeper_errors:
