@@ -55,11 +55,9 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     quiet = scenario.quiet or _measured_quiet(jobs[0], recordings)
     rivals = list(scenario.actions) if scenario.races else []
     recordings += await share(jobs, [*product(rivals, repeat=2), *singles, ()], partial(_record, quiet=quiet))
-    longest_pause = max(one.run.longest_pause for one in recordings)
-    is_woken = not scenario.quiet and longest_pause < quiet * _WOKEN_WITHIN
     for job in jobs:
         job.longest_sleep = quiet
-        job.quiet = QUIET_MIN + _MARGIN * longest_pause if is_woken else quiet
+        job.quiet = scenario.quiet or _measured_quiet(job, recordings, _WOKEN_WITHIN)
     judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept)
 
     steps = {name: _common_steps(name, recordings) for name in scenario.actions}
@@ -126,11 +124,13 @@ def _require_traffic(scenario: Scenario, jobs: Sequence[Job]) -> None:
             raise ApplicationError(_with_apps(jobs[0], problem))
 
 
-def _measured_quiet(job: Job, recordings: Sequence[Recording]) -> float:
+def _measured_quiet(job: Job, recordings: Sequence[Recording], woken_within: float = 0.0) -> float:
     """Return a silence that is longer than the sleeps amid the work. A recording shows only a part of a poller's."""
-    sleeps = [one.run.longest_pause for one in recordings]
-    writers = {step.point.process for one in recordings for step in one.run.steps}
-    sleeps += [job.poll_interval(process) for process in writers]
+    sleeps = [0.0]
+    for recording in recordings:
+        for process, pause in recording.run.pauses.items():
+            interval = job.poll_interval(process)
+            sleeps.append(pause if pause < interval * woken_within else max(pause, interval))
     return QUIET_MIN + _MARGIN * max(sleeps)
 
 

@@ -37,14 +37,21 @@ class Run:
     events: list[Event] = field(default_factory=list)
     steps: list[Step] = field(default_factory=list)
     occurrences: Counter[Point] = field(default_factory=Counter)
-    longest_pause: float = 0.0
-    """The longest silence after which the application still had an effect."""
-    longest_silence: float = 0.0
+    pauses: dict[str, float] = field(default_factory=dict)
+    """By process, the longest silence that it has ended, and after which the application still had an effect."""
+    silences: list[tuple[str, float]] = field(default_factory=list)
+    """The silences since the latest effect, each with the process that ended it."""
     fired: Exchange | None = None
     """The request that has got the fault."""
     hold: kinds.Hold | None = None
     """The fault, while it is holding a request or a response."""
     deaths: Counter[str] = field(default_factory=Counter)
+
+    def note_pauses(self) -> None:
+        """Note that the latest silences were amid the work, and not after it."""
+        for process, silence in self.silences:
+            self.pauses[process] = max(self.pauses.get(process, 0.0), silence)
+        self.silences.clear()
 
 
 class Traffic:
@@ -77,7 +84,7 @@ class Traffic:
     def note(self, sender: str, text: str) -> None:
         """Record what has happened to a process or an action."""
         self.run.events.append(Event(sender, "", text))
-        self.run.longest_silence = 0.0
+        self.run.silences.clear()
         self.touch()
 
     def polls(self, process: str) -> dict[Point, list[float]]:
@@ -103,12 +110,12 @@ class Traffic:
             return None
         request, run = exchange.request, self.run
         is_effect = request.write and outcome.effect and request.operation not in _PREPARATIONS
-        run.longest_silence = max(run.longest_silence, self.clock.now - self.active_at)
+        run.silences.append((point.process, self.clock.now - self.active_at))
         self.active_at = self.clock.now
         if is_effect:
             self._reads.clear()
             if request.operation != "OffsetCommit":  # Clients commit on a timer, long after the work.
-                run.longest_pause = run.longest_silence
+                run.note_pauses()
         if not outcome.error:
             for publication in request.publications:
                 self._messages.add_publication(*publication)
