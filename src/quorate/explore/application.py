@@ -6,6 +6,7 @@ processes that have died, so an error always reaches the run that caused it.
 
 import asyncio
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field
@@ -31,8 +32,11 @@ _START_SILENCE: Final = 5.0
 """The idle seconds after which a process counts as started, although it has not sent what was expected."""
 _RESPONSE_WAIT: Final = 10.0
 """The idle seconds after which a pending request counts as a long poll, such as a standby's wait for a lock."""
-_OTHER_DATABASES: Final = ("PGHOSTADDR", "PGSERVICE")
-"""libpq prefers these variables to PGHOST."""
+_SERVER_VARIABLE: Final = re.compile(
+    r"DATABASE_URL|PG(HOST|HOSTADDR|PORT|SERVICE)|KAFKA_BOOTSTRAP_SERVERS|(REDIS|REDIS_SENTINEL|ZOOKEEPER)_HOSTS"
+    r"|CONSUL_HTTP_ADDR"
+)
+_SERVER_URL: Final = re.compile(r"(\w+[:+])?(postgres|postgresql|postgis|rediss?|valkeys?|sentinel|kafka)(\+\w+)?://")
 
 
 @dataclass
@@ -88,16 +92,17 @@ class Application:
         return Instance(process, tap, proxy)
 
     def _environment(self, variables: Mapping[str, str]) -> dict[str, str]:
-        environment = {name: value for name, value in os.environ.items() if name not in _OTHER_DATABASES}
+        """Return a process's environment. Only ``[env]`` passes on the addresses of the user's own servers."""
+        environment = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
         environment |= {**variables, **framework_variables(variables)}
         for name, value in self._scenario.env.items():
-            template = Template(value)
-            if unknown := [one for one in template.get_identifiers() if one not in environment]:
+            template, known = Template(value), os.environ | environment
+            if unknown := [one for one in template.get_identifiers() if one not in known]:
                 raise UsageError(
                     f"{self._scenario.path}: env.{name}: ${unknown[0]} is not set, expected $$ for a dollar sign, "
                     f"or a variable such as {', '.join(sorted(variables))}"
                 )
-            environment[name] = template.safe_substitute(environment)
+            environment[name] = template.safe_substitute(known)
         return environment
 
     # ---- Processes
@@ -243,6 +248,11 @@ class Application:
                 return with_output(f"apps.{process.app.name} did not listen on {HOST}:$PORT", process.output())
         latest = "; ".join(f"{event.sender}: {event.text}" for event in self.traffic.run.events[-3:])
         return f"the application was still computing or writing (last seen: {latest or 'no request'})"
+
+
+def _is_address(name: str, value: str) -> bool:
+    """Return whether an inherited variable leads to a server, where writes would be neither judged nor undone."""
+    return bool(_SERVER_VARIABLE.fullmatch(name) or _SERVER_URL.match(value))
 
 
 def _url(proxy: Proxy, server: tuple[str, int]) -> str:

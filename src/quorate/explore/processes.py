@@ -19,6 +19,8 @@ from quorate.explore.scenario import App
 HOST: Final = "127.0.0.1"
 _LINES_SHOWN: Final = 25
 _BYTES_SHOWN: Final = 4000
+_WATCHED: Final = 'exec 3<&0 </dev/null; ( { read -r _ <&3; kill -KILL 0; } & ); exec /bin/sh -c "$0" 3<&-'
+"""Runs its argument, and kills its process group when standard input closes, as it does if the search is killed."""
 
 
 class ApplicationError(QuorateError):
@@ -42,8 +44,8 @@ class Command:
     def __init__(self, text: str, environment: Mapping[str, str], folder: Path) -> None:
         self._file = tempfile.TemporaryFile()  # noqa: SIM115
         self._process = subprocess.Popen(
-            ["/bin/sh", "-c", text],
-            stdin=subprocess.DEVNULL,
+            ["/bin/sh", "-c", _WATCHED, text],
+            stdin=subprocess.PIPE,
             stdout=self._file,
             stderr=subprocess.STDOUT,
             env=environment,
@@ -62,7 +64,7 @@ class Command:
     def close(self) -> None:
         """End the command and what it has left in the background."""
         _kill_group(self.pid)
-        self._process.wait()
+        self._process.communicate()
         with self._file:
             self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _BYTES_SHOWN))
             self.output = self._file.read().decode("utf-8", "replace")

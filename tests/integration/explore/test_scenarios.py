@@ -60,7 +60,14 @@ def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_pat
     assert "The budget" not in output
 
 
-def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:
+    keys = """schema = 'echo "[$DATABASE_URL$PGHOST$BROKER] $CHOSEN"; false'\nenv = {CHOSEN = '$BROKER'}"""
+    inherited = {"DATABASE_URL": "mysql://live", "PGHOST": "live", "BROKER": "redis://live"}
+    assert "[] redis://live" in explore(worker(tmp_path, "mark", SERIAL + keys), 3, "--jobs=1", **inherited)
+
+
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGKILL, -9)], ids=["ctrl-c", "kill"])
+def test_a_signal_leaves_nothing_behind(tmp_path: Path, number: int, status: int) -> None:
     daemon = 'python -c "import os, time; os.setsid(); time.sleep(999)"'
     scenario = write(tmp_path, f"{daemon} & @ work mark", "touch acting; exec sleep 999")
     (temporary := tmp_path / "tmp").mkdir()
@@ -70,10 +77,11 @@ def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
             wait_until((tmp_path / "acting").exists, 120, "the action runs")
             descendants = psutil.Process(search.pid).children(recursive=True)
         finally:
-            search.send_signal(signal.SIGINT)
-        assert search.wait(120) == 130
+            search.send_signal(number)
+        assert search.wait(120) == status
     wait_until(lambda: not any(map(_is_alive, descendants)), 60, "all processes have ended")
-    assert not [*temporary.glob("quorate-explore-*"), *temporary.glob("quorate-testing-*")]
+    if number == signal.SIGINT:
+        assert not [*temporary.glob("quorate-explore-*"), *temporary.glob("quorate-testing-*")]
 
 
 def _is_alive(process: psutil.Process) -> bool:

@@ -64,6 +64,13 @@ def changes(open_store: Callable[[], Store], application: Callable[[], object]) 
     return asyncio.run(run())
 
 
+def test_postgres_is_never_the_server_of_pghostaddr(database: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with psycopg.connect(database, autocommit=True) as connection:
+        connection.execute("CREATE TABLE notes (id int)")
+        monkeypatch.setenv("PGHOSTADDR", "not an address")
+        assert changes(lambda: PostgresStore(database), lambda: connection.execute("INSERT INTO notes VALUES (1)"))
+
+
 def test_postgres(database: str) -> None:
     schema = """
         CREATE TABLE users (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, one text,

@@ -97,7 +97,8 @@ class PostgresStore(Store):
     async def _transaction(self, verb: str) -> AsyncIterator[_Cursor]:
         try:
             if self._connection is None or self._connection.closed:
-                self._connection = await psycopg.AsyncConnection.connect(self._url, autocommit=True)
+                # PGHOSTADDR would take precedence over the URL, and ``restore`` would delete another server's rows.
+                self._connection = await psycopg.AsyncConnection.connect(self._url, autocommit=True, hostaddr="")
                 await self._connection.execute("SET lock_timeout = '2s'; SET jit = off")
             async with self._connection.transaction(), self._connection.cursor() as cursor:
                 yield cursor
