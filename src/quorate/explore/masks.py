@@ -74,6 +74,8 @@ class Masks:
     def __init__(self, seed: Sequence[Entry], ignore: Sequence[str]) -> None:
         self.unstable: set[tuple[str, str]] = set()
         """The resource and the name of each field that differs between runs without faults."""
+        self.traces: set[Entry] = set()
+        """The entries that a mere restart adds or removes, such as a worker's registration, without their ids."""
         self._ignore = ignore
         self._random_names: list[re.Pattern[str]] = []
         self._seed = seed
@@ -93,6 +95,8 @@ class Masks:
                 self._cache[entry] = self._mask(entry)
             result = self._cache[entry]
             if self._is_ignored(result.resource) or self._is_ignored(entry.resource):
+                continue
+            if self.traces and _masked(result, lambda _: NEW_ID) in self.traces:
                 continue
             if entry.kind.is_message:
                 message = (result, self._ids_of_message(entry, result.resource))
@@ -161,6 +165,11 @@ class Masks:
                     self._seed_values[entry.fields[name]] = twin.fields[name]
                 else:
                     self.unstable.add((self._mask(twin).resource, name))
+
+    def learn_traces(self, before: Sequence[Entry], after: Sequence[Entry]) -> None:
+        """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared."""
+        old, new = self.apply(before)[0], self.apply(after)[0]
+        self.traces |= {_masked(entry, lambda _: NEW_ID) for entry in (old - new) + (new - old)}
 
     def learn_names(self, one: Sequence[Entry], other: Sequence[Entry]) -> None:
         """Learn the random part of names, such as ``session:V1StGXR8``, from two runs of the same actions."""

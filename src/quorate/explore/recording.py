@@ -6,6 +6,7 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
+from quorate.explore.data import Entry
 from quorate.explore.findings import ActionResult
 from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
 from quorate.explore.pool import share
@@ -58,7 +59,8 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     for job in jobs:
         job.longest_sleep = quiet
         job.quiet = scenario.quiet or _measured_quiet(job, recordings, _WOKEN_WITHIN)
-    judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept)
+    restart = await _record_restart(jobs[0])
+    judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept, restart)
 
     steps = {name: _common_steps(name, recordings) for name in scenario.actions}
     if not any(steps.values()):
@@ -94,6 +96,15 @@ async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording
     if failure := await job.check():
         raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
     return Recording(actions, run, observation)
+
+
+async def _record_restart(job: Job) -> tuple[Sequence[Entry], Sequence[Entry]]:
+    """Return the data before and after a restart of the idle apps. No fault is to blame for the difference."""
+    await job.begin()
+    before = await job.servers.read()
+    await job.restart(0)
+    await job.application.rest(job.quiet)
+    return before, await job.servers.read()
 
 
 def _with_apps(job: Job, message: str) -> str:

@@ -52,6 +52,7 @@ class Judge:
         serial_runs: All recordings. Repetitions show which values are random.
         ignore: Shell patterns for the resources and fields that are not compared.
         accept: Shell patterns for the signatures of harmless differences.
+        restart: The data before and after a restart of the idle apps.
 
     Raises:
         UnstableDataError: Repetitions have left different numbers of entries.
@@ -63,6 +64,7 @@ class Judge:
         serial_runs: Sequence[Observation],
         ignore: Sequence[str] = (),
         accept: Sequence[str] = (),
+        restart: tuple[Sequence[Entry], Sequence[Entry]] = ((), ()),
     ) -> None:
         self._accept = accept
         self._masks = Masks(seed, ignore)
@@ -74,6 +76,7 @@ class Judge:
         for first, again in repetitions:
             if uneven := self._masks.learn_fields(first.data, again.data):
                 raise UnstableDataError(_instability(first.actions, uneven, ignore))
+        self._masks.learn_traces(*restart)
 
         self._seed, _ = self._masks.apply(seed)
         self._serial_runs = [_SerialRun(run.actions, self._masks.apply(run.data)[0]) for run in serial_runs]
@@ -83,8 +86,12 @@ class Judge:
     @property
     def notes(self) -> list[str]:
         """What the verdict is blind to, as sentences."""
-        places = ", ".join(f"{resource}.{name}" for resource, name in sorted(self._masks.unstable))
-        return [f"These fields differ between runs without faults, and were not compared: {places}"] if places else []
+        notes = []
+        if places := ", ".join(f"{resource}.{name}" for resource, name in sorted(self._masks.unstable)):
+            notes.append(f"These fields differ between runs without faults, and were not compared: {places}")
+        if resources := ", ".join(sorted({trace.resource for trace in self._masks.traces})):
+            notes.append(f"The entries that a mere restart adds or removes were not compared: {resources}")
+        return notes
 
     def judge(self, observation: Observation) -> Judgement:
         """Return how a run's data differs from the nearest data that is allowed for its actions."""

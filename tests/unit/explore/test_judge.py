@@ -141,3 +141,12 @@ def test_a_pickle_is_not_executed(tmp_path: Path) -> None:
 @given(st.sampled_from([b"", b"{", b"\x78\x9c", b"\x81", b"\x92"]), st.binary(max_size=20))
 def test_any_bytes_are_a_payload(header: bytes, rest: bytes) -> None:
     assert payloads.fields("value", header + rest)
+
+
+def test_what_a_mere_restart_leaves_is_no_difference() -> None:
+    first, second, third = (row("workers", id=id, state="idle") for id in (A, B, C))
+    judge = Judge([first, NEW], [run("pay", first, PAID)], restart=([first, NEW], [first, second, NEW]))
+    assert signature(judge, run("pay", second, third, PAID)) is None
+    assert signature(judge, run("pay", third, NEW)) == "stale orders.paid"
+    assert signature(judge, run("pay", row("workers", id=D, state="stuck"), PAID)) == "extra workers"
+    assert "workers" in judge.notes[0]
