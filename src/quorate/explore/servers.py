@@ -76,7 +76,6 @@ class Servers:
             return list(parts.upstream)
 
     def _store(self, service: str) -> Store:
-        addresses = self.addresses[service]
         match service:
             case "postgres":
                 from quorate.explore.stores.postgres import PostgresStore  # It needs the extra.
@@ -85,12 +84,12 @@ class Servers:
             case "redis":
                 return RedisStore(self.variables["REDIS_URL"])
             case "kafka":
-                self.kafka = KafkaStore(",".join(addresses))
+                self.kafka = KafkaStore(self.variables)
                 return self.kafka
             case "zookeeper":
-                return ZooKeeperStore(",".join(addresses))
+                return ZooKeeperStore(self.variables)
             case _:
-                return ConsulStore(addresses[0])
+                return ConsulStore(self.variables)
 
     def variables_through(self, proxy: Proxy) -> dict[str, str]:
         """Open a port of ``proxy`` for each server, and return the variables that lead to these ports."""

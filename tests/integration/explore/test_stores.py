@@ -22,7 +22,7 @@ from quorate.explore.stores.redis import RedisStore
 from quorate.explore.stores.store import Store, StoreBusyError
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.explore.verdict import Judge, Observation
-from quorate.testing import Cluster
+from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
 TIMEOUT_S = 60
@@ -132,21 +132,24 @@ def test_redis(with_redis: Cluster) -> None:
 
 
 def test_kafka() -> None:
-    with running_cluster(kafka=1) as cluster:
+    with running_cluster(kafka=Kafka(sasl="PLAIN")) as cluster:
         cluster.kafka.create_topic("orders", 2)
-        producer = Producer({"bootstrap.servers": cluster.kafka.hosts})
+        producer = Producer(cluster.kafka.confluent_config())
 
         def application() -> None:
             producer.produce("orders", b'{"n": 1}', b"k", headers={"traceparent": "00-1", "type": "paid"})
             assert producer.flush(TIMEOUT_S) == 0
 
         application()
-        found = changes(lambda: KafkaStore(cluster.kafka.hosts), application)
+        found = changes(lambda: KafkaStore(cluster.kafka.env()), application)
         assert found == ["extra record orders: key=k, value.n=1, headers.type=paid"]
 
 
 def test_zookeeper() -> None:
-    with running_cluster(zookeeper=1) as cluster, closing(KazooClient(cluster.zookeeper.hosts, 40)) as client:
+    with (
+        running_cluster(zookeeper=ZooKeeper(sasl=True)) as cluster,
+        closing(KazooClient(**cluster.zookeeper.kazoo_config(), timeout=40)) as client,
+    ):
         client.start(TIMEOUT_S)
         try:
             for path, data in {"/count": b"0", "/flag": b"", "/queue": b""}.items():
@@ -160,7 +163,7 @@ def test_zookeeper() -> None:
                     client.delete("/flag")
                     client.create("/queue/job-", b"a", sequence=True)
 
-            assert changes(lambda: ZooKeeperStore(cluster.zookeeper.hosts), application) == [
+            assert changes(lambda: ZooKeeperStore(cluster.zookeeper.env()), application) == [
                 "changed znode /count: data is 1, expected 0",
                 "extra znode /flag: deleted=true",
                 "extra znode /queue/job-<id>: data=a",
@@ -171,10 +174,10 @@ def test_zookeeper() -> None:
 
 
 def test_consul() -> None:
-    with running_cluster(registry=1) as cluster:
+    with running_cluster(registry=Registry(token="secret")) as cluster:
         address = cluster.registry.addresses[0]
         host, port = address.split(":")
-        keys = consul.Consul(host, int(port)).kv
+        keys = consul.Consul(host, int(port), token="secret").kv
         keys.put("a/count", "0")
         keys.put("old", "x")
 
@@ -183,7 +186,7 @@ def test_consul() -> None:
             keys.put("new", "y")
             keys.delete("old")
 
-        assert changes(lambda: ConsulStore(address), application) == [
+        assert changes(lambda: ConsulStore(cluster.registry.env()), application) == [
             "changed Consul key a/count: value is 1, expected 0",
             "extra Consul key new: value=y",
             "missing Consul key old: value=x",

@@ -1,5 +1,7 @@
 """The keys in Consul's key-value store."""
 
+from collections.abc import Mapping
+
 from quorate.explore import payloads
 from quorate.explore.data import Entry, EntryKind
 from quorate.explore.stores.store import Store, StoreBusyError
@@ -9,8 +11,9 @@ from quorate.inspection.consul import ConsulInspector, ConsulKey
 class ConsulStore(Store):
     """The keys of one datacenter. Sessions and registrations belong to the running processes, and stay as they are."""
 
-    def __init__(self, address: str) -> None:
-        self._client = ConsulInspector(address)
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        """Connect as the application does. Without its token, Consul would hide the keys and report no error."""
+        self._client = ConsulInspector(variables["CONSUL_HOSTS"], token=variables.get("CONSUL_HTTP_TOKEN", ""))
         self._seed: dict[str, ConsulKey] = {}
 
     async def save_seed(self) -> None:

@@ -1,11 +1,12 @@
 """The committed records that a run has added to Kafka's topics."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from quorate.explore import payloads
 from quorate.explore.data import Entry, EntryKind
 from quorate.explore.stores.store import Store, StoreError
-from quorate.inspection.kafka import KafkaClient, Record
+from quorate.inspection.kafka import KafkaClient, Login, Record
 
 _TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-", "x-datadog-", "sentry-trace")
 """Each attempt has a new span, which does not make its record a new message."""
@@ -14,8 +15,12 @@ _TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-"
 class KafkaStore(Store):
     """All topics of a cluster. Deleting one would disturb its consumers, so a run only gets new starting offsets."""
 
-    def __init__(self, hosts: str) -> None:
-        self.client = KafkaClient(hosts)
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        """Connect as the application does, with the ``variables`` of ``KafkaService.env``."""
+        login = None
+        if password := variables.get("KAFKA_SASL_PASSWORD"):
+            login = Login(variables["KAFKA_SASL_MECHANISM"], variables["KAFKA_SASL_USERNAME"], password)
+        self.client = KafkaClient(variables["KAFKA_BOOTSTRAP_SERVERS"], login=login)
         self.starts: dict[str, dict[int, int]] = {}
 
     async def save_seed(self) -> None:

@@ -1,6 +1,7 @@
 """The persistent znodes of a ZooKeeper ensemble."""
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -17,8 +18,12 @@ _SEQUENCE_NUMBER: Final = re.compile(r"\d{10}(?=/|$)")
 class ZooKeeperStore(Store):
     """One ensemble. Ephemeral znodes belong to the running processes, and are neither restored nor compared."""
 
-    def __init__(self, hosts: str) -> None:
-        self._client = ZooKeeperClient(hosts)
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        """Connect as the application does, with the ``variables`` of ``ZooKeeperService.env``."""
+        credentials = []
+        if password := variables.get("ZOOKEEPER_PASSWORD"):
+            credentials.append(("sasl", f"{variables['ZOOKEEPER_USERNAME']}:{password}".encode()))
+        self._client = ZooKeeperClient(variables["ZOOKEEPER_HOSTS"], credentials=credentials)
         self._seed: dict[str, bytes] = {}
         self._folders: set[str] = set()
         """The empty znodes that have had children. A recipe creates its folder once, and then relies on it."""
