@@ -16,6 +16,7 @@ from typing import Final
 from quorate.common.address import join_host_port
 from quorate.errors import UsageError
 from quorate.explore.clock import Clock
+from quorate.explore.findings import ANY_APP
 from quorate.explore.processes import HOST, ApplicationError, AppProcess, Command, with_output
 from quorate.explore.rest import TICK, IdleClock
 from quorate.explore.scenario import App, Scenario
@@ -25,8 +26,6 @@ from quorate.faults.proxy import Proxy
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.frameworks import framework_variables
 
-ANY_APP: Final = "an app"
-"""The sender of the calls to a URL that a command has stored, such as that of a webhook."""
 _DEATHS_MAX: Final = 5
 _START_SILENCE: Final = 5.0
 """The idle seconds after which a process counts as started, although it has not sent what was expected."""

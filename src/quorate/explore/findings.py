@@ -3,9 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.explore.data import ChangeKind, Difference
+
+ANY_APP: Final = "an app"
+"""The sender of the calls to a URL that a command has stored, such as that of a webhook."""
 
 
 class ActionResult(NamedTuple):
@@ -141,31 +144,32 @@ def same_cause(one: Trial, other: Trial) -> bool:
         return one.difference is other.difference and (same_message or one.point == other.point)
 
     names, other_names = ([action.name for action in trial.actions] for trial in (one, other))
-    same_symptom = one.difference.signature == other.difference.signature
-    if one.race and same_symptom and set(names) & set(other_names):
-        return True  # Either side of a race can be the one that is held.
-    if one.process != other.process:
-        return False
-
     same_action = names[:1] == other_names[:1]
-    damage, other_damage = _damage(one.difference), _damage(other.difference)
+    same_process = one.process == other.process or ANY_APP in (one.process, other.process)
+    same_symptom = one.difference.signature == other.difference.signature
+    resources, other_resources = _resources(one.difference), _resources(other.difference)
+    # Columns count, so that a finding about a number of attempts does not hide real damage to the same table.
+    share_damage = bool(_damage(one.difference) & _damage(other.difference))
     if one.race:
-        # A stale write undoes whatever its rival wrote, and two actions can undo each other.
-        same_pair = sorted(names) == sorted(other_names)
-        return (same_action and one.point == other.point) or (
-            (same_action or same_pair) and bool(damage & other_damage)
-        )
+        # Either side of a race can be the one that is held, and a stale write undoes whatever its rival wrote.
+        same_write = one.point == other.point and bool(resources & other_resources)
+        same_code = same_process and (same_action or sorted(names) == sorted(other_names))
+        return not set(names).isdisjoint(other_names) and (same_symptom or same_write or (same_code and share_damage))
+
+    if not same_process or not share_damage:
+        return False
     if _doubles(one.difference) != _doubles(other.difference):
         return False  # Work that is lost and work that is repeated have opposite cures.
-    # A finding about bookkeeping, such as a logged error or a count of attempts, must not hide one about real damage.
     if _only_adds(one.difference) != _only_adds(other.difference):
-        return False
+        return False  # A logged error comes with every failure, and explains none.
     if same_action:
-        return damage <= other_damage or other_damage <= damage
-    # Several actions can share the code, such as an error handler or the loop of a worker.
-    if _only_adds(one.difference) and same_symptom:
-        return True
-    return one.point == other.point and bool(damage & other_damage)
+        return resources <= other_resources or other_resources <= resources
+    # Several actions can share the code, such as the loop of a worker or an error handler.
+    return one.point == other.point or (same_symptom and _only_adds(one.difference))
+
+
+def _resources(difference: Difference) -> set[str]:
+    return {change.entry.resource for change in difference.changes}
 
 
 def _only_adds(difference: Difference) -> bool:

@@ -7,9 +7,9 @@ from itertools import pairwise
 from typing import Final
 
 from quorate.cluster.description import ClusterDescription
-from quorate.explore.application import ANY_APP, Application
+from quorate.explore.application import Application
 from quorate.explore.data import Entry
-from quorate.explore.findings import ActionResult
+from quorate.explore.findings import ANY_APP, ActionResult
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError, Command, with_output
 from quorate.explore.scenario import Scenario

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.explore.advice import Diagnosis, diagnose
 from quorate.explore.data import Change, ChangeKind, Difference, Entry, EntryKind
-from quorate.explore.findings import ActionResult, Event, Result, Trial, Verdict
+from quorate.explore.findings import ANY_APP, ActionResult, Event, Result, Trial, Verdict
 from quorate.explore.reports import html, junit, text
 
 ORDER = Entry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
@@ -73,6 +73,22 @@ def test_a_race_between_two_processes_is_one_cause_for_each_kind_of_damage() -> 
     assert result.add(wrong(STALE, race=True))
     assert not result.add(replace(wrong(STALE, race=True), process="worker", point="worker: UPDATE"))
     assert result.add(replace(wrong(Change(ChangeKind.MISSING, ORDER), race=True), point="web: INSERT"))
+
+
+def test_each_step_before_a_lost_webhook_has_the_same_cause() -> None:
+    result = Result("shop")
+    assert result.add(wrong(UNSENT, Change(ChangeKind.MISSING, ORDER)))
+    assert not result.add(replace(wrong(UNSENT, STALE), process=ANY_APP, point="an app: POST"))
+
+
+def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
+    def undone(column: str) -> Trial:
+        change = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={**ORDER.fields, column: "new"}))
+        return replace(wrong(change, race=True), actions=[ActionResult(column, True), ActionResult("save", True)])
+
+    result = Result("shop")
+    assert result.add(undone("name"))
+    assert not result.add(undone("address"))
 
 
 def test_the_reports() -> None:
