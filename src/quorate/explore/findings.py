@@ -156,12 +156,14 @@ def same_cause(one: Trial, other: Trial) -> bool:
         same_code = same_process and (same_action or sorted(names) == sorted(other_names))
         return not set(names).isdisjoint(other_names) and (same_symptom or same_write or (same_code and share_damage))
 
-    if not same_process or not share_damage:
-        return False
     if _doubles(one.difference) != _doubles(other.difference):
         return False  # Work that is lost and work that is repeated have opposite cures.
     if _only_adds(one.difference) != _only_adds(other.difference):
         return False  # A logged error comes with every failure, and explains none.
+    if same_action and not any(action.succeeded for action in [*one.actions, *other.actions]):
+        return True  # The action is not atomic, in whichever step and service it stops.
+    if not same_process or not share_damage:
+        return False
     if same_action:
         return resources <= other_resources or other_resources <= resources
     # Several actions can share the code, such as the loop of a worker or an error handler.

@@ -91,6 +91,13 @@ def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
     assert not result.add(undone("address"))
 
 
+def test_a_half_done_action_is_one_cause_wherever_it_stops() -> None:
+    result = Result("shop")
+    assert result.add(wrong(LOGGED, succeeded=False))
+    assert result.add(wrong(STALE, succeeded=False))
+    assert not result.add(replace(wrong(UNSENT, succeeded=False), process="payment", point="payment: SET"))
+
+
 def test_the_reports() -> None:
     result = Result("shop")
     for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_REACHED)):
