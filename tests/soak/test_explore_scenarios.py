@@ -63,3 +63,35 @@ def test_a_check_judges_ignored_data_after_the_setup(tmp_path: Path) -> None:
 def test_a_sleep_amid_the_work_is_measured(tmp_path: Path) -> None:
     output = explore(worker(tmp_path, "dawdle", "later = false\nraces = false"), 1, "--jobs=1", "--budget=0.001s")
     assert "missing Redis key done" in output
+
+
+def test_a_script_gets_faults_whether_it_is_sent_as_text_or_as_hash(tmp_path: Path) -> None:
+    assert "is 2, expected 1" in explore(server(tmp_path, "cached"), 1, "--jobs=1", "--budget=0.001s")
+
+
+DROPPING_CONSUMER = """
+import contextlib, os, runpy
+from confluent_kafka import Consumer
+
+transfer = runpy.run_path(os.environ["APP"])["transfer"]
+servers = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+consumer = Consumer({"bootstrap.servers": servers, "group.id": "bank", "auto.offset.reset": "earliest"})
+consumer.subscribe(["transfers"])
+while True:
+    if consumer.poll(1):
+        with contextlib.suppress(ConnectionError):
+            transfer()
+"""
+
+
+@pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat: scripts/deps/install compat")
+def test_the_restart_for_recovery_does_not_bring_back_a_dropped_record(tmp_path: Path) -> None:
+    (tmp_path / "consumer.py").write_text(DROPPING_CONSUMER)
+    scenario = tmp_path / "explore.toml"
+    scenario.write_text(f"""{SERIAL}
+        services = ["kafka", "redis"]
+        topics = ["transfers"]
+        apps.worker = "python consumer.py"
+        actions.go = "echo t1 | kcat -P -b $KAFKA_BOOTSTRAP_SERVERS -t transfers"
+    """)
+    assert "missing Redis key bob" in explore(scenario, 1, "--jobs=1", "--budget=0.001s")

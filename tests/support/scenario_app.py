@@ -46,6 +46,16 @@ def scripts() -> None:
         retried("EVAL", f"return redis.call({step})", "1", "cart")
 
 
+def cached() -> None:
+    """Send a script's text the first time, and then its hash."""
+    script = "return redis.call('INCR', 'total')"
+    if digest := os.environ.get("DIGEST"):
+        retried("EVALSHA", digest, "0")
+    else:
+        retried("EVAL", script, "0")
+        os.environ["DIGEST"] = call("SCRIPT", "LOAD", script)
+
+
 def seats() -> None:
     if retried("MSETEX", "2", "seat-a", "me", "seat-b", "me", "NX") == "1":
         mark()

@@ -1,17 +1,18 @@
 """A job runs actions on its own copy of the application, one run after another, each from the same data."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
 from quorate.cluster.description import ClusterDescription
-from quorate.explore.application import Application
+from quorate.explore.application import Application, Instance
 from quorate.explore.data import Entry
 from quorate.explore.findings import ANY_APP, ActionResult
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError, Command, with_output
+from quorate.explore.rest import TICK
 from quorate.explore.scenario import Scenario
 from quorate.explore.servers import Servers
 from quorate.explore.stores.store import StoreBusyError
@@ -128,6 +129,18 @@ class Job:
         """Return how the scenario's ``check`` has failed, or ""."""
         return await self.application.execute("check", self.scenario.check)
 
+    async def let_consumers_commit(self) -> None:
+        """Wait for the offsets of the work so far. A restart before that would bring back a record that was dropped."""
+        await self._until_committed(self.application.instances.values(), since=self._traffic.active_at)
+
+    async def _until_committed(self, instances: Iterable[Instance], since: float) -> None:
+        """Wait until each Kafka consumer has committed offsets, or has let its timer pass."""
+        clock = self.application.clock
+        consumers = [one.tap for one in instances if one.tap.is_consumer]
+        await self.application.until(
+            lambda: all(tap.committed_at >= since for tap in consumers) or clock.now > since + TIMER_WAIT
+        )
+
     async def restart(self, seconds_later: float) -> None:
         """Restart the apps on the present data, after it has aged."""
         self.needs_restart = bool(seconds_later)
@@ -200,13 +213,8 @@ class Job:
         victims = [one for name, one in application.instances.items() if point.process in (name, ANY_APP)]
         if experiment.kind is Kind.KILL_BEFORE:
             # The other threads go on during the hold, and one of them may acknowledge the unfinished work.
-            held_at = application.clock.now
-            consumers = [one.tap for one in victims if one.tap.is_consumer and point.operation != "OffsetCommit"]
-            await application.until(
-                lambda: (
-                    all(tap.committed_at > held_at for tap in consumers) or application.clock.now > held_at + TIMER_WAIT
-                )
-            )
+            if point.operation != "OffsetCommit":
+                await self._until_committed(victims, since=application.clock.now + TICK)
             await application.rest(QUIET_MIN)
         for victim in victims:
             await application.stop(victim)

@@ -181,7 +181,9 @@ class Tap(Director):
         self._process = process
 
     def _point(self, exchange: Exchange) -> Point:
-        return Point.of(self._process, exchange.service, exchange.request.operation, exchange.request.names)
+        # A client sends a script's text once per connection or server, and then its hash. Both are the same step.
+        operation = exchange.request.operation.replace("EVALSHA", "EVAL")
+        return Point.of(self._process, exchange.service, operation, exchange.request.names)
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         point = self._point(exchange)

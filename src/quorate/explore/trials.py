@@ -117,6 +117,7 @@ class Examiner:
 
     async def _recovered(self, job: Job, trial: Trial) -> Trial:
         """Restart the apps, first now and then later, until the data is right."""
+        await job.let_consumers_commit()
         outcomes = []
         for shift in (0, *_SHIFTS) if self.clock else (0,):
             job.application.set_clock(self.clock if shift else None, shift)
