@@ -31,6 +31,7 @@ _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|{_TIME}", re.VERBOSE)
 because two recordings may run in the same second."""
 _TOKEN_LENGTH_MIN: Final = 12
 """A random value of this length is unique, so it can be replaced wherever it occurs. A number such as 7 is not."""
+_NUMBER: Final = re.compile(r"\d+")
 _SEPARATOR: Final = re.compile(r"([:/. ])")
 
 
@@ -54,6 +55,14 @@ def _masked(entry: Entry, name_of_id: Callable[[str], str]) -> Entry:
         values[mask(name)].append(mask(value))
     fields = {name: ", ".join(sorted(texts)) for name, texts in values.items()}
     return replace(entry, resource=mask(entry.resource), fields=fields)
+
+
+def _trace(entry: Entry) -> Entry:
+    """Return an entry without what differs between starts: ids, and the numbers in an announcement, such as a PID."""
+    masked = _masked(entry, lambda _: NEW_ID)
+    if not entry.kind.is_message:
+        return masked
+    return replace(masked, fields={name: _NUMBER.sub("0", value) for name, value in masked.fields.items()})
 
 
 def by_resource(entries: Iterable[Entry]) -> defaultdict[str, list[Entry]]:
@@ -96,7 +105,7 @@ class Masks:
             result = self._cache[entry]
             if self._is_ignored(result.resource) or self._is_ignored(entry.resource):
                 continue
-            if self.traces and _masked(result, lambda _: NEW_ID) in self.traces:
+            if self.traces and _trace(result) in self.traces:
                 continue
             if entry.kind.is_message:
                 message = (result, self._ids_of_message(entry, result.resource))
@@ -169,7 +178,7 @@ class Masks:
     def learn_traces(self, before: Sequence[Entry], after: Sequence[Entry]) -> None:
         """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared."""
         old, new = self.apply(before)[0], self.apply(after)[0]
-        self.traces |= {_masked(entry, lambda _: NEW_ID) for entry in (old - new) + (new - old)}
+        self.traces |= {_trace(entry) for entry in (old - new) + (new - old)}
 
     def learn_names(self, one: Sequence[Entry], other: Sequence[Entry]) -> None:
         """Learn the random part of names, such as ``session:V1StGXR8``, from two runs of the same actions."""

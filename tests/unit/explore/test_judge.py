@@ -150,3 +150,10 @@ def test_what_a_mere_restart_leaves_is_no_difference() -> None:
     assert signature(judge, run("pay", third, NEW)) == "stale orders.paid"
     assert signature(judge, run("pay", row("workers", id=D, state="stuck"), PAID)) == "extra workers"
     assert "workers" in judge.notes[0]
+
+
+def test_the_announcement_of_a_start_may_have_another_pid() -> None:
+    first, second, other = (call("POST", "/events", None, body) for body in (b"up=71", b"up=802", b"paid=71"))
+    judge = Judge([], [run("pay", PAID)], restart=([], [first]))
+    assert signature(judge, run("pay", PAID, second)) is None
+    assert signature(judge, run("pay", PAID, other)) == "extra POST /events"
