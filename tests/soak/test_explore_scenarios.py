@@ -95,3 +95,7 @@ def test_the_restart_for_recovery_does_not_bring_back_a_dropped_record(tmp_path:
         actions.go = "echo t1 | kcat -P -b $KAFKA_BOOTSTRAP_SERVERS -t transfers"
     """)
     assert "missing Redis key bob" in explore(scenario, 1, "--jobs=1", "--budget=0.001s")
+
+
+def test_a_rare_heartbeat_does_not_prevent_a_verdict(tmp_path: Path) -> None:
+    assert "missing Redis key bob" in explore(server(tmp_path, "beat"), 1, "--jobs=1", "--budget=0.001s")

@@ -79,6 +79,21 @@ def dawdle() -> None:
     mark()
 
 
+def beat() -> None:
+    """Send heartbeats, but only after an error, so that the search cannot learn them."""
+    try:
+        transfer()
+    except ConnectionError:
+        import threading
+
+        def send() -> None:
+            while True:
+                call("SET", "alive", "yes", "EX", "60")
+                time.sleep(1.2)
+
+        threading.Thread(target=send).start()
+
+
 def grow() -> None:
     """Write one more member than the last time."""
     os.environ["MEMBERS"] = os.environ.get("MEMBERS", "") + " x"

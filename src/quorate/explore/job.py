@@ -29,6 +29,7 @@ _BACKOFF: Final = 0.4
 _CALLER_TIMEOUT: Final = 30.0
 """The silence after which an action's caller gives up."""
 _RETRIES: Final = 3
+_SILENCES_MAX: Final = 3
 
 
 class Job:
@@ -128,6 +129,13 @@ class Job:
     async def check(self) -> str:
         """Return how the scenario's ``check`` has failed, or ""."""
         return await self.application.execute("check", self.scenario.check)
+
+    async def linger(self, silence: float) -> None:
+        """Wait for a long silence. A heartbeat that is too rare to learn may prevent it, so the wait is limited."""
+        application = self.application
+        limit = application.clock.now + _SILENCES_MAX * silence
+        await application.until(lambda: application.is_at_rest(silence) or application.clock.now > limit)
+        await application.rest(self.quiet)
 
     async def let_consumers_commit(self) -> None:
         """Wait for the offsets of the work so far. A restart before that would bring back a record that was dropped."""

@@ -68,7 +68,7 @@ class Examiner:
 
         # This would be a new finding, which is worth a long wait, and a replay on new processes.
         patience = _RECOVERY_WAIT if job.scenario.quiet else TIMER_WAIT
-        await job.application.rest(patience)
+        await job.linger(patience)
         if (late := await self._judged(job, first, Verdict.RECOVERED)).verdict is not Verdict.WRONG:
             return late
         job.needs_restart = True
@@ -99,7 +99,7 @@ class Examiner:
             return trial
         trial = await self._judged(job, replace(trial, actions=results), Verdict.PASSED)
         if trial.verdict is Verdict.WRONG:
-            await job.application.rest(job.quiet + job.longest_sleep + wait)
+            await job.linger(job.quiet + job.longest_sleep + wait)
             trial = await self._judged(job, trial, Verdict.PASSED)
         return replace(trial, events=list(run.events))
 
@@ -122,7 +122,7 @@ class Examiner:
         for shift in (0, *_SHIFTS) if self.clock else (0,):
             job.application.set_clock(self.clock if shift else None, shift)
             await job.restart(_LATER if shift else 0)
-            await job.application.rest(max(job.longest_sleep, _RECOVERY_WAIT))
+            await job.linger(max(job.longest_sleep, _RECOVERY_WAIT))
             outcome = await self._judged(job, trial, Verdict.RECOVERED)
             if outcome.verdict is not Verdict.WRONG:
                 return outcome
