@@ -120,8 +120,6 @@ class Search:
             self.result.notes.append(f"The budget ended before {left} of {self._planned} faults were tried.")
         if postponed:
             self.result.notes.append(f"The budget left {len(postponed)} similar wrong outcomes unconfirmed.")
-        if postponed and not self.result.findings:
-            self.result.error = "the budget ended before the wrong outcomes had their chance to recover; raise --budget"
         if len(self.result.having(Verdict.NOT_REACHED)) == len(self.result.trials):
             self.result.error = "no fault was reached: the application did not repeat the writes that were recorded"
 

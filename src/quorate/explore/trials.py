@@ -33,24 +33,23 @@ class Examiner:
     """The command of the search, to which ``--replay`` is added."""
     is_explained: Callable[[Trial], object]
     """Whether a confirmed finding has the same cause as a wrong outcome, which then needs no replay."""
-    _suspects: dict[Experiment, Trial] = field(default_factory=dict)
-    """The wrong outcomes that are confirmed or are being confirmed, as they were before any recovery."""
+    _confirmed: list[Trial] = field(default_factory=list)
+    """The confirmed wrong outcomes, as they were before any recovery."""
 
     async def examine(self, job: Job, experiment: Experiment, *, may_postpone: bool) -> Trial | None:
-        """Return the verdict, or None to postpone the restarts for an outcome that resembles an earlier one."""
+        """Return the verdict, or None to postpone the restarts for an outcome that resembles a confirmed one."""
         started = time.monotonic()
         try:
-            trial = await self._reach(job, experiment)
-            if trial.verdict is Verdict.WRONG:
-                if may_postpone and any(same_cause(trial, known) for known in self._suspects.values()):
+            trial = first = await self._reach(job, experiment)
+            if first.verdict is Verdict.WRONG:
+                if may_postpone and any(same_cause(first, known) for known in self._confirmed):
                     return None
-                self._suspects[experiment] = trial
-                trial = await self._confirm(job, experiment, trial)
+                trial = await self._confirm(job, experiment, first)
+            if trial.verdict is Verdict.WRONG:
+                self._confirmed.append(first)
         except (ApplicationError, StoreBusyError) as error:
             job.needs_restart = True
             trial = replace(self._blank(experiment), verdict=Verdict.UNDECIDED, failure=str(error))
-        if trial.verdict is not Verdict.WRONG:
-            self._suspects.pop(experiment, None)
         return replace(trial, duration=time.monotonic() - started)
 
     async def _reach(self, job: Job, experiment: Experiment) -> Trial:
