@@ -100,6 +100,12 @@ def grow() -> None:
     call("RPUSH", "members", *os.environ["MEMBERS"].split())
 
 
+def sign() -> None:
+    """Write a value that follows from a sequence, which starts alike in every job."""
+    os.environ["SIGNATURE"] = os.environ.get("SIGNATURE", "") + "x"
+    call("SET", "signature", os.environ["SIGNATURE"])
+
+
 def work(handler: str) -> None:
     while True:
         if call("BRPOP", "jobs", "0.3"):

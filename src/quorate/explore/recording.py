@@ -9,7 +9,7 @@ from quorate.explore import plan
 from quorate.explore.data import Entry
 from quorate.explore.findings import ActionResult
 from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
-from quorate.explore.pool import share
+from quorate.explore.pool import share, together
 from quorate.explore.processes import ApplicationError, with_output
 from quorate.explore.scenario import Scenario
 from quorate.explore.traffic import Run
@@ -34,6 +34,7 @@ class Recording(NamedTuple):
     actions: tuple[str, ...]
     run: Run
     observation: Observation
+    job: Job
 
 
 class Baseline(NamedTuple):
@@ -56,6 +57,8 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     quiet = scenario.quiet or _measured_quiet(jobs[0], recordings)
     rivals = list(scenario.actions) if scenario.races else []
     recordings += await share(jobs, [*product(rivals, repeat=2), *singles, ()], partial(_record, quiet=quiet))
+    for repetitions in await together(_repeat(job, recordings, quiet) for job in jobs):
+        recordings += repetitions
     for job in jobs:
         job.longest_sleep = quiet
         job.quiet = scenario.quiet or _measured_quiet(job, recordings, _WOKEN_WITHIN)
@@ -95,7 +98,20 @@ async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording
     observation = await job.observe(results)
     if failure := await job.check():
         raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
-    return Recording(actions, run, observation)
+    return Recording(actions, run, observation, job)
+
+
+async def _repeat(job: Job, recordings: Sequence[Recording], quiet: float) -> list[Recording]:
+    """Record each action again that a job has recorded first, unless it also made the second recording.
+
+    Two jobs can generate the same ids, so they do not show which values follow from an id, as a signature does.
+    """
+    repetitions = []
+    for name in job.scenario.actions:
+        first, second = (one for one in recordings if one.actions == (name,))
+        if first.job is job and second.job is not job:
+            repetitions.append(await _record(job, first.actions, quiet))
+    return repetitions
 
 
 async def _record_restart(job: Job) -> tuple[Sequence[Entry], Sequence[Entry]]:
@@ -146,7 +162,7 @@ def _measured_quiet(job: Job, recordings: Sequence[Recording], woken_within: flo
 
 
 def _common_steps(action: str, recordings: Sequence[Recording]) -> list[plan.Step]:
-    """Return the steps that both recordings of an action have. The others come from timers, or from a first use."""
-    first, second = (one.run.steps for one in recordings if one.actions == (action,))
+    """Return the steps that two recordings of an action have. The others come from timers, or from a first use."""
+    first, second, *_ = (one.run.steps for one in recordings if one.actions == (action,))
     repeated = {(step.point, step.occurrence) for step in second}
     return [step for step in first if (step.point, step.occurrence) in repeated]

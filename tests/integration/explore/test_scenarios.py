@@ -53,6 +53,11 @@ def test_bad_input_is_never_a_clean_result(tmp_path: Path, app: str, action: str
 
 
 @pytest.mark.soak
+def test_a_value_that_follows_from_a_generated_id_is_not_compared(tmp_path: Path) -> None:
+    assert "were not compared: signature" in explore(server(tmp_path, "sign", QUICK), 0, "--jobs=2")
+
+
+@pytest.mark.soak
 def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_path: Path) -> None:
     output = explore(worker(tmp_path, "mark"), 1, "--jobs=1", "--budget=60m")
     assert "1 finding from 6 faults" in output
