@@ -46,4 +46,5 @@ class SingleBroker:
         }
         broker = Kafka(container, Call("run", [], container.environment), ())
         self.notices = container.notices
+        broker.meet([broker])
         return broker.member(Home(broker, broker.id or 0, stage))._replace(network=None)

@@ -41,7 +41,7 @@ def test_life_cycle_with_settings_and_a_fixed_port() -> None:
         assert (settings["num.partitions"].value, settings["offsets.topic.num.partitions"].value) == ("3", "1")
         assert b"INFO" in container.get_logs()[0]
         folder = container.cluster.data_dir
-        assert "listener.name.outside.max.connections=500" in Path(folder, "kafka/1/server.properties").read_text()
+        assert "listener.name.outside.max.connections=500" in Path(folder, "kafka/@kafka/server.properties").read_text()
         with pytest.raises(UsageError, match="already running"):
             container.start()
     finally:
