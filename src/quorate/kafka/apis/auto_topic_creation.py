@@ -58,4 +58,4 @@ class AutoTopicCreationManager:
 
         topics = [self.custom_topics.get(name) or {"name": name, **self._default} for name in new_topics]
         message = {"topics": topics, "timeout_ms": TIMEOUT // MILLISECOND, "validate_only": False}
-        self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT, client)
+        self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT, client.identity if client else None)

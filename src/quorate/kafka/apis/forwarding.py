@@ -27,4 +27,6 @@ class ForwardingManager:
             request.respond(response)
 
         timeout = message.get("timeout_ms", 0) * MILLISECOND
-        self._controllers.request(api, message, on_response, timeout if timeout > 0 else CONTROLLER_TIMEOUT, request)
+        self._controllers.request(
+            api, message, on_response, timeout if timeout > 0 else CONTROLLER_TIMEOUT, request.identity
+        )

@@ -5,7 +5,7 @@ node.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import NamedTuple, Protocol
 
 from quorate.common.health import Health
 from quorate.kafka.metadata.image import MetadataImage, MetadataListener
@@ -14,10 +14,14 @@ from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.errors import KafkaError
 from quorate.kafka.protocol.messages import Message
 
-if TYPE_CHECKING:
-    from quorate.kafka.network.request import Request
-
 ResponseCallback = Callable[[Message | KafkaError], None]
+
+
+class ClientIdentity(NamedTuple):
+    """The principal and the IP address to which ACLs are applied."""
+
+    principal: str
+    host: str
 
 
 class ControllerClient(Protocol):
@@ -30,7 +34,7 @@ class ControllerClient(Protocol):
     moved: Callable[[], None]
 
     def request(
-        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: "Request | None" = None
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: ClientIdentity | None = None
     ) -> None:
         """Send a request to the active controller, and retry after leader changes for ``timeout`` nanoseconds.
 
@@ -39,7 +43,7 @@ class ControllerClient(Protocol):
         already exists. Errors for which the response has a field come in the response. REQUEST_TIMED_OUT and
         NOT_CONTROLLER come as a KafkaError.
 
-        ``client`` is the request that is being forwarded. Without it, the rights of this node apply.
+        ``client`` is the sender of a request that is being forwarded. Without it, the rights of this node apply.
         """
 
 

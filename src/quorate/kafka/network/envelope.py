@@ -6,6 +6,7 @@ The controller then checks the rights of that client. The broker itself needs on
 from ipaddress import ip_address
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.metadata.interfaces import ClientIdentity
 from quorate.kafka.network.request import ForwardedRequest, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request, read_header
 from quorate.kafka.protocol.messages import pack, unpack
@@ -13,10 +14,10 @@ from quorate.kafka.protocol.messages import pack, unpack
 _PRINCIPAL = "DefaultPrincipalData"
 
 
-def wrap(api: Api, version: int, message: Message, client: Request) -> Message:
-    """Return the Envelope request that sends ``message`` in the name of the sender of ``client``."""
+def wrap(api: Api, version: int, message: Message, client: ClientIdentity) -> Message:
+    """Return the Envelope request that sends ``message`` in the name of ``client``."""
     kind, _, name = client.principal.partition(":")
-    frame = encode_request(api, version, client.header.correlation_id, None, message)
+    frame = encode_request(api, version, 0, None, message)
     return {
         "request_data": frame[4:],  # without the length
         "request_principal": pack(_PRINCIPAL, 0, {"type": kind, "name": name}),

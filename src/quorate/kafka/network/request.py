@@ -10,6 +10,7 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.metadata.interfaces import ClientIdentity
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
 from quorate.kafka.protocol.fetch.response import FilePart
@@ -106,6 +107,11 @@ class Request:
     def host(self) -> str:
         """The client's IP address."""
         return self.connection.host
+
+    @property
+    def identity(self) -> ClientIdentity | None:
+        """The identity with which the request is forwarded, or None if there is no authorizer."""
+        return None if self.connection.authorizer is None else ClientIdentity(self.principal, self.host)
 
     @property
     def has_rights(self) -> bool:

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING
 from quorate.common.environment import Environment, Timer
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import NO_LEADER
-from quorate.kafka.metadata.interfaces import ResponseCallback
+from quorate.kafka.metadata.interfaces import ClientIdentity, ResponseCallback
 from quorate.kafka.network import envelope
 from quorate.kafka.network.network_client import NodeConnection
-from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
 from quorate.kafka.timings import CONTROLLER_BACKOFF, CONTROLLER_SILENCE_MAX
@@ -30,7 +29,7 @@ _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_
 class _Call:
     """One request. ``sent`` is true while it is in flight, and ``done`` once it has a response or has timed out."""
 
-    def __init__(self, api: Api, message: Message, callback: ResponseCallback, client: Request | None) -> None:
+    def __init__(self, api: Api, message: Message, callback: ResponseCallback, client: ClientIdentity | None) -> None:
         self.api = api
         self.message = message
         self.callback = callback
@@ -77,7 +76,7 @@ class ControllerChannel:
         self._stopped = False
 
     def request(
-        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: Request | None = None
+        self, api: Api, message: Message, callback: ResponseCallback, timeout: int, client: ClientIdentity | None = None
     ) -> None:
         call = _Call(api, message, callback, client)
 
@@ -149,7 +148,7 @@ class ControllerChannel:
         def on_envelope(response: Message | None) -> None:
             on_response(None if response is None else envelope.unwrap_response(call.api, version, response))
 
-        if call.client is None or call.client.connection.authorizer is None:
+        if call.client is None:
             link.send_request(call.api, version, call.message, on_response)
         else:
             wrapped = envelope.wrap(call.api, version, call.message, call.client)

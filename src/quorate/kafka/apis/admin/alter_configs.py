@@ -80,7 +80,7 @@ class AlterConfigsApis:
         def stored(response: Message | KafkaError) -> None:
             respond(controller_error_response(api, rest, response) if isinstance(response, KafkaError) else response)
 
-        self._controllers.request(api, rest, stored, CONTROLLER_TIMEOUT, request)
+        self._controllers.request(api, rest, stored, CONTROLLER_TIMEOUT, request.identity)
 
     # ---- checks
 
