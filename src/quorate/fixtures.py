@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.explore.pytest_run import SingleTest
+    from quorate.explore.under_pytest.single_run import SingleTest
     from quorate.testing import (
         Cluster,
         KafkaService,
@@ -74,11 +74,11 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     # A pytest process that a test has started is no run of the search.
     if (folder := os.environ.get("QUORATE_EXPLORE_REPORTS")) and not os.environ.get("PYTEST_CURRENT_TEST"):
-        from quorate.explore import pytest_run
+        from quorate.explore.under_pytest import single_run
 
-        config.pluginmanager.register(config.stash.setdefault(_REPORTER, pytest_run.SingleTest(folder)))
+        config.pluginmanager.register(config.stash.setdefault(_REPORTER, single_run.SingleTest(folder)))
     elif any(config.getoption(f"quorate_{name}") is not None for name in _SEARCH_OPTIONS):
-        from quorate.explore.pytest_search import Searcher
+        from quorate.explore.under_pytest.search import Searcher
 
         config.pluginmanager.register(Searcher(config, _specs))
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from quorate.runtime.process.syscalls import read_procfs
+from quorate.runtime.process.syscalls import read_procfs, unlink_shared_memory
 
 MISSING: Final = "libfaketime was not found (apt install libfaketime, or name its file in QUORATE_LIBFAKETIME)"
 _FOLDERS: Final = ("/usr/lib/*", "/usr/lib", "/usr/lib64", "/usr/local/lib", f"{glob.escape(sys.prefix)}/lib")
@@ -56,4 +56,4 @@ def _without(library: bytes, function: bytes) -> bytes:
 def remove_remains(pid: int) -> None:
     """Delete the shared memory that libfaketime creates in the first process of a tree, and that a kill leaves."""
     for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
-        Path("/dev/shm", name).unlink(missing_ok=True)
+        unlink_shared_memory(name)

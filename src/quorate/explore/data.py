@@ -10,7 +10,7 @@ FIRST_NEW_ID: Final = 900_000_000
 
 
 class EntryKind(Enum):
-    """What an entry is. The value is the noun in reports."""
+    """The kinds of entries. The value is the noun in reports."""
 
     ROW = "row"
     KEY = "Redis key"
@@ -27,7 +27,7 @@ class EntryKind(Enum):
 
 
 @dataclass(frozen=True)
-class Entry:
+class DataEntry:
     """A row, a key, a member of a collection, a znode or a message."""
 
     kind: EntryKind
@@ -43,7 +43,7 @@ class Entry:
 
 
 class ChangeKind(Enum):
-    """How an entry differs from the allowed data."""
+    """The way in which an entry differs from the allowed data."""
 
     MISSING = "missing"
     EXTRA = "extra"
@@ -59,9 +59,9 @@ class Change:
     """One entry that differs."""
 
     kind: ChangeKind
-    entry: Entry
+    entry: DataEntry
     """The entry that was found, or the one that is missing."""
-    expected: Entry | None = None
+    expected: DataEntry | None = None
     """The allowed version of a stale or changed entry."""
 
     @property
@@ -70,14 +70,14 @@ class Change:
         return differing_fields(self.entry, self.expected) if self.expected else []
 
     @property
-    def places(self) -> list[str]:
+    def locations(self) -> list[str]:
         """The names of what differs, as ``ignore`` takes them."""
         return [f"{self.entry.resource}.{column}" for column in self.columns] or [self.entry.resource]
 
 
 @dataclass(frozen=True)
 class Difference:
-    """How the final data differs from the nearest allowed data."""
+    """The difference between the final data and the nearest allowed data."""
 
     changes: tuple[Change, ...]
     serial: tuple[str, ...]
@@ -88,12 +88,12 @@ class Difference:
     @property
     def signature(self) -> str:
         """The difference without its values, as ``accept`` takes it."""
-        parts = {f"{change.kind.value} {place}" for change in self.changes for place in change.places}
+        parts = {f"{change.kind.value} {location}" for change in self.changes for location in change.locations}
         if self.impossible:
             parts.add(f"success of {' and '.join(sorted(self.impossible))}")
         return ", ".join(sorted(parts))
 
 
-def differing_fields(one: Entry, other: Entry) -> list[str]:
+def differing_fields(one: DataEntry, other: DataEntry) -> list[str]:
     """Return the names of the fields whose values differ, or that only one entry has."""
     return [name for name in {**one.fields, **other.fields} if one.fields.get(name) != other.fields.get(name)]

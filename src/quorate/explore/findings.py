@@ -28,11 +28,11 @@ class Event:
     """The service. It is empty for what happens to the sender itself, such as "starts" or "is killed"."""
     text: str
     fault: str = ""
-    """What the search did here, such as "response lost", "held" or "released"."""
+    """The search's intervention, such as "response lost", "held" or "released"."""
 
 
 class Verdict(Enum):
-    """How a trial ended."""
+    """The result of a trial."""
 
     PASSED = "passed"
     RECOVERED = "passed after recovery"
@@ -55,7 +55,7 @@ class Trial:
     fault: str
     """The kind of fault, such as "lost response"."""
     point: str
-    """Where the fault was injected, without the occurrence: ``web: postgres COMMIT orders``."""
+    """The fault point, without the occurrence: ``web: postgres COMMIT orders``."""
     verdict: Verdict
     actions: Sequence[ActionResult] = ()
     """The actions that ran, beginning with the one that met the fault."""
@@ -104,7 +104,7 @@ class Result:
     trials: list[Trial] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    """What was not tried or not compared, as sentences."""
+    """Sentences about what was not tried or not compared."""
     error: str = ""
     """The reason why the search could not start or finish."""
     duration: float = 0.0
@@ -183,4 +183,4 @@ def _doubles(difference: Difference) -> bool:
 
 
 def _damage(difference: Difference) -> set[str]:
-    return {place for change in difference.changes for place in change.places} or set(difference.impossible)
+    return {location for change in difference.changes for location in change.locations} or set(difference.impossible)

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.cluster.description import ClusterDescription
 from quorate.explore.application import Application, Instance
-from quorate.explore.data import Entry
+from quorate.explore.data import DataEntry
 from quorate.explore.findings import ANY_APP, ActionResult
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError, Command, with_output
@@ -42,7 +42,7 @@ class Job:
         self.quiet = scenario.quiet or QUIET_MIN
         self.longest_sleep = self.quiet
         """Unlike ``quiet``, this covers the polls of an app that is usually woken. Only wrong data waits for them."""
-        self.seed: Sequence[Entry] = ()
+        self.seed: Sequence[DataEntry] = ()
         self.needs_restart = False
         """Whether the next run gets new processes, because an earlier one may have left its traces in them."""
         self._traffic = application.traffic
@@ -193,7 +193,7 @@ class Job:
                     callers.append(_Caller(self, experiment.rival, stack))
                 await self._race(experiment, run, have_ended)
             await application.until(have_ended)
-        got_error = experiment.kind in (Kind.LOST_RESPONSE, Kind.REFUSAL)
+        got_error = experiment.kind in (Kind.LOST_RESPONSE, Kind.ERROR)
         await application.rest(self.quiet + _BACKOFF if got_error else self.quiet)
         return run, [await self._result(caller) for caller in callers]
 

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final
 
-from quorate.explore.data import Entry
+from quorate.explore.data import DataEntry
 from quorate.explore.payloads import TIME
 
 NEW_ID: Final = "<id>"
@@ -40,12 +40,12 @@ def _ids(text: str) -> tuple[str, ...]:
     return tuple(match["id"] for match in _ID_OR_TIME.finditer(text) if match["id"])
 
 
-def _ids_of(entry: Entry) -> list[str]:
+def _ids_of(entry: DataEntry) -> list[str]:
     texts = [entry.resource, *entry.fields, *entry.fields.values()]
     return [id for text in texts for id in _ids(text)]
 
 
-def _masked(entry: Entry, name_of_id: Callable[[str], str]) -> Entry:
+def _masked(entry: DataEntry, name_of_id: Callable[[str], str]) -> DataEntry:
     def mask(text: str) -> str:
         return _ID_OR_TIME.sub(lambda match: name_of_id(match["id"]) if match["id"] else TIME, text)
 
@@ -57,7 +57,7 @@ def _masked(entry: Entry, name_of_id: Callable[[str], str]) -> Entry:
     return replace(entry, resource=mask(entry.resource), fields=fields)
 
 
-def _trace(entry: Entry) -> Entry:
+def _trace(entry: DataEntry) -> DataEntry:
     """Return an entry without what differs between starts: ids, and the numbers in an announcement, such as a PID."""
     masked = _masked(entry, lambda _: NEW_ID)
     if not entry.kind.is_message:
@@ -65,7 +65,7 @@ def _trace(entry: Entry) -> Entry:
     return replace(masked, fields={name: _NUMBER.sub("0", value) for name, value in masked.fields.items()})
 
 
-def by_resource(entries: Iterable[Entry]) -> defaultdict[str, list[Entry]]:
+def by_resource(entries: Iterable[DataEntry]) -> defaultdict[str, list[DataEntry]]:
     groups = defaultdict(list)
     for entry in entries:
         groups[entry.resource].append(entry)
@@ -80,10 +80,10 @@ class Masks:
         ignore: Shell patterns for resources, and for fields as ``resource.field``.
     """
 
-    def __init__(self, seed: Sequence[Entry], ignore: Sequence[str]) -> None:
+    def __init__(self, seed: Sequence[DataEntry], ignore: Sequence[str]) -> None:
         self.unstable: set[tuple[str, str]] = set()
         """The resource and the name of each field that differs between runs without faults."""
-        self.traces: set[Entry] = set()
+        self.traces: set[DataEntry] = set()
         """The entries that a mere restart adds or removes, such as a worker's registration, without their ids."""
         self._ignore = ignore
         self._random_names: list[re.Pattern[str]] = []
@@ -91,13 +91,13 @@ class Masks:
         self._seed_ids = {id: id for entry in seed for id in _ids_of(entry)}
         self._seed_values: dict[str, str] = {}
         self._known_seeds = [seed]
-        self._cache: dict[Entry, Entry] = {}
+        self._cache: dict[DataEntry, DataEntry] = {}
         """Most entries are those of the seed, in every run."""
 
-    def apply(self, data: Sequence[Entry]) -> tuple[Counter[Entry], list[str]]:
+    def apply(self, data: Sequence[DataEntry]) -> tuple[Counter[DataEntry], list[str]]:
         """Return the masked data, and the destinations of the messages that were repeated with the same ids."""
-        masked: Counter[Entry] = Counter()
-        sent: set[tuple[Entry, tuple[str, ...]]] = set()
+        masked: Counter[DataEntry] = Counter()
+        sent: set[tuple[DataEntry, tuple[str, ...]]] = set()
         repeated = set()
         for entry in data:
             if entry not in self._cache:
@@ -116,7 +116,7 @@ class Masks:
             masked[result] += 1
         return masked, sorted(repeated)
 
-    def _ids_of_message(self, entry: Entry, resource: str) -> tuple[str, ...]:
+    def _ids_of_message(self, entry: DataEntry, resource: str) -> tuple[str, ...]:
         """Return the values by which a receiver can recognise a copy. A retry with a new key is a second message."""
         if entry.identity:
             return (entry.resource, *(entry.fields[name] for name in entry.identity))
@@ -124,7 +124,7 @@ class Masks:
         values = [value for name, value in timeless.fields.items() if not self._ignores_field(resource, name)]
         return (timeless.resource, *sorted(values))
 
-    def _mask(self, entry: Entry) -> Entry:
+    def _mask(self, entry: DataEntry) -> DataEntry:
         translated = {name: self._seed_values.get(value, value) for name, value in entry.fields.items()}
         masked = _masked(replace(entry, fields=translated), lambda id: self._seed_ids.get(id, NEW_ID))
         resource = masked.resource
@@ -138,8 +138,8 @@ class Masks:
         }
         return replace(masked, resource=resource, fields=fields)
 
-    def _is_ignored(self, place: str) -> bool:
-        return any(place == pattern or fnmatchcase(place, pattern) for pattern in self._ignore)
+    def _is_ignored(self, location: str) -> bool:
+        return any(location == pattern or fnmatchcase(location, pattern) for pattern in self._ignore)
 
     def _ignores_field(self, resource: str, name: str) -> bool:
         """Return whether a pattern names the field, or a payload that contains it."""
@@ -149,7 +149,7 @@ class Masks:
             name = name.rpartition(".")[0]
         return False
 
-    def learn_seed(self, seed: Sequence[Entry]) -> None:
+    def learn_seed(self, seed: Sequence[DataEntry]) -> None:
         """Equate the random values that another run of the set-up has made with those of the first seed."""
         if seed in self._known_seeds:
             return
@@ -175,12 +175,12 @@ class Masks:
                 else:
                     self.unstable.add((self._mask(twin).resource, name))
 
-    def learn_traces(self, before: Sequence[Entry], after: Sequence[Entry]) -> None:
+    def learn_traces(self, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> None:
         """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared."""
         old, new = self.apply(before)[0], self.apply(after)[0]
         self.traces |= {_trace(entry) for entry in (old - new) + (new - old)}
 
-    def learn_names(self, one: Sequence[Entry], other: Sequence[Entry]) -> None:
+    def learn_names(self, one: Sequence[DataEntry], other: Sequence[DataEntry]) -> None:
         """Learn the random part of names, such as ``session:V1StGXR8``, from two runs of the same actions."""
         names, other_names = ({entry.resource for entry in self.apply(data)[0]} for data in (one, other))
         for name in sorted(names - other_names):
@@ -190,7 +190,7 @@ class Masks:
                     self._random_names.append(pattern)
         self._cache.clear()
 
-    def learn_fields(self, one: Sequence[Entry], other: Sequence[Entry]) -> dict[str, tuple[int, int]]:
+    def learn_fields(self, one: Sequence[DataEntry], other: Sequence[DataEntry]) -> dict[str, tuple[int, int]]:
         """Learn the random fields from two runs of the same actions.
 
         Returns:
@@ -210,7 +210,7 @@ class Masks:
         return uneven
 
 
-def _column(entries: Sequence[Entry], name: str) -> Counter[str | None]:
+def _column(entries: Sequence[DataEntry], name: str) -> Counter[str | None]:
     return Counter(entry.fields.get(name) for entry in entries)
 
 

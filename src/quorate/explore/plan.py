@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 OCCURRENCES: Final = 3
-"""How many occurrences of a point get faults."""
+"""The number of a point's occurrences that get faults."""
 _LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
 _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
 _GENERATED: Final = re.compile(
@@ -21,7 +21,7 @@ class Kind(Enum):
 
     LOST_RESPONSE = "lost response"
     RACE = "hold"
-    REFUSAL = "refusal"
+    ERROR = "refusal"
     KILL_BEFORE = "kill before the request"
     KILL_AFTER = "kill after the request"
     # Only pytest tests get these two.
@@ -113,5 +113,5 @@ def _at_step(action: str, step: Step, rivals: Sequence[str], workers: Collection
         yield Experiment(action, Kind.LOST_RESPONSE, step)
         yield Experiment(action, Kind.KILL_AFTER, step)
         if not step.is_poll:
-            yield Experiment(action, Kind.REFUSAL, step)
+            yield Experiment(action, Kind.ERROR, step)
             yield Experiment(action, Kind.KILL_BEFORE, step)

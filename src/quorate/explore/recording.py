@@ -6,14 +6,14 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
-from quorate.explore.data import Entry
+from quorate.explore.data import DataEntry
 from quorate.explore.findings import ActionResult
 from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
 from quorate.explore.pool import share, together
 from quorate.explore.processes import ApplicationError, with_output
 from quorate.explore.scenario import Scenario
 from quorate.explore.traffic import Run
-from quorate.explore.verdict import Judge, Observation
+from quorate.explore.verdict import DataChecker, Observation
 
 _MARGIN: Final = 1.25
 """The factor by which a sleep may be longer than the one that was measured."""
@@ -38,9 +38,9 @@ class Recording(NamedTuple):
 
 
 class Baseline(NamedTuple):
-    """What the recordings have shown."""
+    """The conclusions from the recordings."""
 
-    judge: Judge
+    checker: DataChecker
     experiments: list[plan.Experiment]
     notes: list[str]
 
@@ -63,7 +63,9 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
         job.longest_sleep = quiet
         job.quiet = scenario.quiet or _measured_quiet(job, recordings, _WOKEN_WITHIN)
     restart = await _record_restart(jobs[0])
-    judge = Judge(jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept, restart)
+    checker = DataChecker(
+        jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept, restart
+    )
 
     steps = {name: _common_steps(name, recordings) for name in scenario.actions}
     if not any(steps.values()):
@@ -81,7 +83,7 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     notes += [
         f"The app {name} wrote nothing, so it got no fault." for name in application.instances if name not in writers
     ]
-    return Baseline(judge, plan.experiments(steps, rivals, workers), [*notes, *judge.notes])
+    return Baseline(checker, plan.experiments(steps, rivals, workers), [*notes, *checker.notes])
 
 
 async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording:
@@ -114,7 +116,7 @@ async def _repeat(job: Job, recordings: Sequence[Recording], quiet: float) -> li
     return repetitions
 
 
-async def _record_restart(job: Job) -> tuple[Sequence[Entry], Sequence[Entry]]:
+async def _record_restart(job: Job) -> tuple[Sequence[DataEntry], Sequence[DataEntry]]:
     """Return the data before and after a restart of the idle apps. No fault is to blame for the difference."""
     await job.begin()
     before = await job.servers.read()

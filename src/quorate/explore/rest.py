@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from quorate.runtime.process.syscalls import cpu_count, read_procfs
+from quorate.runtime.process.syscalls import cpu_count, process_ids, read_procfs, thread_ids
 
 TICK: Final = 0.025
 """The seconds between two samples."""
@@ -22,13 +22,6 @@ _POLLING_RATE: Final = 0.1
 """The clock's speed while a busy application repeats an empty poll. A loop without a sleep is never idle."""
 
 
-def _listed(folder: str) -> set[int]:
-    try:
-        return {int(name) for name in os.listdir(folder) if name.isdigit()}
-    except OSError:
-        return set()
-
-
 def _status(name: str) -> tuple[str, int]:
     """Return the state and the parent of a process or thread, or ("", 0) if it has ended."""
     fields = read_procfs(f"{name}/stat").rpartition(")")[2].split(maxsplit=2)
@@ -37,7 +30,7 @@ def _status(name: str) -> tuple[str, int]:
 
 def _can_run(pid: int) -> bool:
     """Return whether a thread is running, or is waiting for a processor or for the disk."""
-    return any(_status(f"{pid}/task/{thread}")[0] in ("R", "D") for thread in _listed(f"/proc/{pid}/task"))
+    return any(_status(f"{pid}/task/{thread}")[0] in ("R", "D") for thread in thread_ids(pid))
 
 
 class IdleClock:
@@ -81,7 +74,7 @@ class IdleClock:
         return found
 
     def _list_processes(self) -> None:
-        alive = _listed("/proc")
+        alive = set(process_ids())
         if alive == self._parents.keys():
             return
         known, self._parents, self._children = self._parents, {}, {}

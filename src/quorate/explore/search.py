@@ -28,7 +28,7 @@ _JOBS_PER_KILLER: Final = 3
 
 @dataclass(frozen=True)
 class Options:
-    """How to search."""
+    """The settings of a search."""
 
     cluster: ClusterDescription
     jobs: int
@@ -73,7 +73,7 @@ class Search:
                 self._progress("recording the actions without faults")
                 baseline = await recording.record(scenario, jobs)
                 self.result.notes += baseline.notes
-                examiner = Examiner(baseline.judge, later, options.command, self.result.finding_for)
+                examiner = Examiner(baseline.checker, later, options.command, self.result.finding_for)
                 await self._try_all(jobs, examiner, self._chosen(baseline.experiments))
             finally:
                 self.result.duration = time.monotonic() - started
@@ -86,10 +86,12 @@ class Search:
         return clock.Clock(library, folder) if library and self._scenario.later is not False else None
 
     def _chosen(self, experiments: list[Experiment]) -> list[Experiment]:
-        wanted = self._options.replay
-        chosen = [one for one in experiments if wanted in ("", one.id)]
-        if wanted and not chosen:
-            raise UsageError(f"--replay {wanted}: the application does not send that fault's request; search it again")
+        replayed_id = self._options.replay
+        chosen = [one for one in experiments if replayed_id in ("", one.id)]
+        if replayed_id and not chosen:
+            raise UsageError(
+                f"--replay {replayed_id}: the application does not send that fault's request; search it again"
+            )
         return chosen
 
     async def _try_all(self, jobs: Sequence[Job], examiner: Examiner, experiments: Sequence[Experiment]) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
 from quorate.common.address import join_host_port, split_host_port
-from quorate.explore.data import Entry
+from quorate.explore.data import DataEntry
 from quorate.explore.processes import HOST
 from quorate.explore.scenario import SERVICES, Scenario
 from quorate.explore.stores.consul import ConsulStore
@@ -133,7 +133,7 @@ class Servers:
                 if service.name in ("zookeeper", "consul") and service.name not in parts.upstream:
                     service.advance(seconds)
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         """Return all data, without the local ports in it, which differ between jobs."""
         for call in self._recorder.calls:
             if call.write:

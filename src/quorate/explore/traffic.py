@@ -31,7 +31,7 @@ class Signature(NamedTuple):
 
 @dataclass
 class Run:
-    """What has happened since the data was restored. Times are those of the idle clock."""
+    """The events since the data was restored. Times are those of the idle clock."""
 
     experiment: Experiment | None = None
     events: list[Event] = field(default_factory=list)
@@ -150,8 +150,8 @@ class Traffic:
         fault: Fault
         if experiment.kind is Kind.LOST_RESPONSE:
             fault, label = kinds.DropResponse(), "response lost"
-        elif experiment.kind is Kind.REFUSAL:
-            fault, label = kinds.refusal(exchange), "refused"
+        elif experiment.kind is Kind.ERROR:
+            fault, label = kinds.failure_for(exchange), "refused"
         else:
             fault = run.hold = kinds.Hold()
             label = "response held" if at_response else "held"

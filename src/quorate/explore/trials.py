@@ -11,7 +11,7 @@ from quorate.explore.job import TIMER_WAIT, Job
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError
 from quorate.explore.stores.store import StoreBusyError
-from quorate.explore.verdict import Judge
+from quorate.explore.verdict import DataChecker
 
 _LATER: Final = 2 * 3600
 _SHIFTS: Final = (_LATER, 2 * _LATER)
@@ -27,7 +27,7 @@ def _symptom(trial: Trial) -> str:
 class Examiner:
     """Runs and judges experiments."""
 
-    judge: Judge
+    checker: DataChecker
     clock: Clock | None
     replay: str
     """The command of the search, to which ``--replay`` is added."""
@@ -66,12 +66,12 @@ class Examiner:
             return trial
 
         # This would be a new finding, which is worth a long wait, and a replay on new processes.
-        patience = _RECOVERY_WAIT if job.scenario.quiet else TIMER_WAIT
-        await job.linger(patience)
-        if (late := await self._judged(job, first, Verdict.RECOVERED)).verdict is not Verdict.WRONG:
+        wait = _RECOVERY_WAIT if job.scenario.quiet else TIMER_WAIT
+        await job.linger(wait)
+        if (late := await self._checked(job, first, Verdict.RECOVERED)).verdict is not Verdict.WRONG:
             return late
         job.needs_restart = True
-        again = await self._attempt(job, experiment, patience)
+        again = await self._attempt(job, experiment, wait)
         job.needs_restart = True
         if again.verdict is Verdict.WRONG and _symptom(again) != _symptom(first):
             again = await self._recovered(job, again)
@@ -96,23 +96,23 @@ class Examiner:
         run, results = await job.perform(experiment)
         if not run.fired:
             return trial
-        trial = await self._judged(job, replace(trial, actions=results), Verdict.PASSED)
+        trial = await self._checked(job, replace(trial, actions=results), Verdict.PASSED)
         if trial.verdict is Verdict.WRONG:
             await job.linger(job.quiet + job.longest_sleep + wait)
-            trial = await self._judged(job, trial, Verdict.PASSED)
+            trial = await self._checked(job, trial, Verdict.PASSED)
         return replace(trial, events=list(run.events))
 
-    async def _judged(self, job: Job, trial: Trial, if_right: Verdict) -> Trial:
-        judgement = self.judge.judge(await job.observe(trial.actions))
+    async def _checked(self, job: Job, trial: Trial, if_right: Verdict) -> Trial:
+        checked = self.checker.check(await job.observe(trial.actions))
         failure = await job.check()
-        difference = judgement.difference
+        difference = checked.difference
         if failure:
-            verdict, difference = Verdict.WRONG, None if judgement.accepted else difference
-        elif judgement.accepted:
+            verdict, difference = Verdict.WRONG, None if checked.accepted else difference
+        elif checked.accepted:
             verdict = Verdict.ACCEPTED
         else:
             verdict = Verdict.WRONG if difference else if_right
-        return replace(trial, verdict=verdict, difference=difference, failure=failure, repeated=judgement.repeated)
+        return replace(trial, verdict=verdict, difference=difference, failure=failure, repeated=checked.repeated)
 
     async def _recovered(self, job: Job, trial: Trial) -> Trial:
         """Restart the apps, first now and then later, until the data is right."""
@@ -122,7 +122,7 @@ class Examiner:
             job.application.set_clock(self.clock if shift else None, shift)
             await job.restart(_LATER if shift else 0)
             await job.linger(max(job.longest_sleep, _RECOVERY_WAIT))
-            outcome = await self._judged(job, trial, Verdict.RECOVERED)
+            outcome = await self._checked(job, trial, Verdict.RECOVERED)
             if outcome.verdict is not Verdict.WRONG:
                 return outcome
             outcomes.append(outcome)

@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from quorate.errors import QuorateError
-from quorate.explore.data import Change, ChangeKind, Difference, Entry, differing_fields
+from quorate.explore.data import Change, ChangeKind, DataEntry, Difference, differing_fields
 from quorate.explore.findings import ActionResult
 from quorate.explore.masks import Masks, by_resource
 
@@ -24,12 +24,12 @@ class Observation(NamedTuple):
     """The actions of a run, and the data after it."""
 
     actions: Sequence[ActionResult]
-    data: Sequence[Entry]
-    seed: Sequence[Entry] | None = None
+    data: Sequence[DataEntry]
+    seed: Sequence[DataEntry] | None = None
     """The data before the run, if another run of the set-up has made it."""
 
 
-class Judgement(NamedTuple):
+class CheckResult(NamedTuple):
     """The verdict on a run. ``difference`` is None if its data is allowed."""
 
     difference: Difference | None
@@ -41,10 +41,10 @@ class Judgement(NamedTuple):
 
 class _SerialRun(NamedTuple):
     actions: Sequence[ActionResult]
-    data: Counter[Entry]
+    data: Counter[DataEntry]
 
 
-class Judge:
+class DataChecker:
     """Compares runs with the recordings.
 
     Args:
@@ -60,11 +60,11 @@ class Judge:
 
     def __init__(
         self,
-        seed: Sequence[Entry],
+        seed: Sequence[DataEntry],
         serial_runs: Sequence[Observation],
         ignore: Sequence[str] = (),
         accept: Sequence[str] = (),
-        restart: tuple[Sequence[Entry], Sequence[Entry]] = ((), ()),
+        restart: tuple[Sequence[DataEntry], Sequence[DataEntry]] = ((), ()),
     ) -> None:
         self._accept = accept
         self._masks = Masks(seed, ignore)
@@ -85,15 +85,15 @@ class Judge:
 
     @property
     def notes(self) -> list[str]:
-        """What the verdict is blind to, as sentences."""
+        """Sentences about what the verdict does not compare."""
         notes = []
-        if places := ", ".join(f"{resource}.{name}" for resource, name in sorted(self._masks.unstable)):
-            notes.append(f"These fields differ between runs without faults, and were not compared: {places}")
+        if locations := ", ".join(f"{resource}.{name}" for resource, name in sorted(self._masks.unstable)):
+            notes.append(f"These fields differ between runs without faults, and were not compared: {locations}")
         if resources := ", ".join(sorted({trace.resource for trace in self._masks.traces})):
             notes.append(f"The entries that a mere restart adds or removes were not compared: {resources}")
         return notes
 
-    def judge(self, observation: Observation) -> Judgement:
+    def check(self, observation: Observation) -> CheckResult:
         """Return how a run's data differs from the nearest data that is allowed for its actions."""
         if observation.seed:
             self._masks.learn_seed(observation.seed)
@@ -102,7 +102,7 @@ class Judge:
         comparable = [run for run in self._serial_runs if _attempted(run.actions) <= attempted]
         allowed = [run for run in comparable if succeeded <= _succeeded(run.actions)]
         if any(run.data == data for run in allowed):
-            return Judgement(None, repeated=repeated)
+            return CheckResult(None, repeated=repeated)
 
         impossible = () if allowed else tuple(succeeded.elements())
         differences = [
@@ -112,9 +112,9 @@ class Judge:
         nearest = min(differences, key=_distance)
         signature = nearest.signature
         accepted = any(signature == pattern or fnmatchcase(signature, pattern) for pattern in self._accept)
-        return Judgement(nearest, accepted, repeated)
+        return CheckResult(nearest, accepted, repeated)
 
-    def _changes(self, expected: Counter[Entry], found: Counter[Entry]) -> tuple[Change, ...]:
+    def _changes(self, expected: Counter[DataEntry], found: Counter[DataEntry]) -> tuple[Change, ...]:
         missing = by_resource((expected - found).elements())
         changes = []
         for entry in (found - expected).elements():
@@ -130,7 +130,7 @@ class Judge:
             changes += [Change(ChangeKind.MISSING, entry) for entry in entries]
         return tuple(sorted(changes, key=lambda change: (change.entry.resource, change.kind.value)))
 
-    def _is_stale(self, entry: Entry, expected: Entry) -> bool:
+    def _is_stale(self, entry: DataEntry, expected: DataEntry) -> bool:
         wrong_fields = set(differing_fields(entry, expected))
         originals = [original for original in self._seed if _same_identity(entry, original)]
         return any(wrong_fields.isdisjoint(differing_fields(entry, original)) for original in originals)
@@ -144,7 +144,7 @@ def _succeeded(actions: Sequence[ActionResult]) -> Counter[str]:
     return Counter(action.name for action in actions if action.succeeded)
 
 
-def _same_identity(one: Entry, other: Entry) -> bool:
+def _same_identity(one: DataEntry, other: DataEntry) -> bool:
     same_resource = (one.kind, one.resource) == (other.kind, other.resource)
     return same_resource and all(one.fields.get(name) == other.fields.get(name) for name in one.identity)
 

@@ -239,7 +239,7 @@ KINDS: Final = {kind.action: kind for kind in _OF_RULES}
 """The faults that rules can name, by action."""
 
 
-def refusal(exchange: Exchange) -> Fault:
+def failure_for(exchange: Exchange) -> Fault:
     """Return the fault that refuses a request in such a way that the application, and not only its driver, sees it."""
     error = protocols.load(exchange.service).refusals.get(exchange.request.operation)
     if error and exchange.sender.adapter.can_fail(exchange.request, error):

@@ -21,7 +21,7 @@ from quorate.explore.stores.postgres import PostgresStore
 from quorate.explore.stores.redis import RedisStore
 from quorate.explore.stores.store import Store, StoreBusyError
 from quorate.explore.stores.zookeeper import ZooKeeperStore
-from quorate.explore.verdict import Judge, Observation
+from quorate.explore.verdict import DataChecker, Observation
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
@@ -51,7 +51,7 @@ def changes(open_store: Callable[[], Store], application: Callable[[], object]) 
             runs = []
             for _ in range(2):
                 await asyncio.to_thread(application)
-                difference = Judge(seed, []).judge(Observation((), await store.read())).difference
+                difference = DataChecker(seed, []).check(Observation((), await store.read())).difference
                 assert difference
                 runs.append(sorted(map(describe, difference.changes)))
                 await store.restore()

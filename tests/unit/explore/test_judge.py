@@ -15,25 +15,25 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.findings import ActionResult
 from quorate.explore.stores.messages import call
-from quorate.explore.verdict import Judge, Observation, UnstableDataError
+from quorate.explore.verdict import DataChecker, Observation, UnstableDataError
 
 A, B, C, D = (str(UUID(int=number)) for number in range(4))
 
 
-def row(table: str, **fields: object) -> Entry:
-    return Entry(EntryKind.ROW, table, {name: str(value) for name, value in fields.items()}, ("id",))
+def row(table: str, **fields: object) -> DataEntry:
+    return DataEntry(EntryKind.ROW, table, {name: str(value) for name, value in fields.items()}, ("id",))
 
 
-def run(actions: str, *data: Entry) -> Observation:
+def run(actions: str, *data: DataEntry) -> Observation:
     """An action that ends with ``!`` has failed."""
     return Observation([ActionResult(name.rstrip("!"), not name.endswith("!")) for name in actions.split()], data)
 
 
-def signature(judge: Judge, observation: Observation) -> str | None:
-    difference = judge.judge(observation).difference
+def signature(checker: DataChecker, observation: Observation) -> str | None:
+    difference = checker.check(observation).difference
     return difference.signature if difference else None
 
 
@@ -57,19 +57,19 @@ NEW, PAID, MAIL = row("orders", id=1, paid=0), row("orders", id=1, paid=1), call
     ],
 )
 def test_the_data_must_be_that_of_a_serial_run(observation: Observation, expected: str | None) -> None:
-    judge = Judge([NEW], [run("pay", PAID, MAIL), run("pay pay!", PAID, MAIL)])
-    assert signature(judge, observation) == expected
+    checker = DataChecker([NEW], [run("pay", PAID, MAIL), run("pay pay!", PAID, MAIL)])
+    assert signature(checker, observation) == expected
 
 
 def test_accept_covers_only_its_own_difference() -> None:
-    judge = Judge([NEW], [run("pay", PAID, MAIL)], accept=["missing POST /mail"])
-    assert judge.judge(run("pay", PAID)).accepted
-    assert not judge.judge(run("pay", NEW)).accepted
+    checker = DataChecker([NEW], [run("pay", PAID, MAIL)], accept=["missing POST /mail"])
+    assert checker.check(run("pay", PAID)).accepted
+    assert not checker.check(run("pay", NEW)).accepted
 
 
 def test_ignore_takes_resources_columns_and_payloads() -> None:
-    judge = Judge([NEW], [run("pay", PAID, MAIL)], ignore=["log_*", "orders.paid", "POST /mail.body"])
-    assert signature(judge, run("pay", NEW, row("log_1"), call("POST", "/mail", A, b"to=bob"))) is None
+    checker = DataChecker([NEW], [run("pay", PAID, MAIL)], ignore=["log_*", "orders.paid", "POST /mail.body"])
+    assert signature(checker, run("pay", NEW, row("log_1"), call("POST", "/mail", A, b"to=bob"))) is None
 
 
 @pytest.mark.parametrize(
@@ -85,33 +85,33 @@ def test_ignore_takes_resources_columns_and_payloads() -> None:
     ],
 )
 def test_new_ids_and_times_are_masked(one: str, other: str, is_equal: bool) -> None:
-    judge = Judge([row("users", id=A), row("users", id=B)], [run("add", row("t", value=one))])
-    assert (signature(judge, run("add", row("t", value=other))) is None) == is_equal
+    checker = DataChecker([row("users", id=A), row("users", id=B)], [run("add", row("t", value=one))])
+    assert (signature(checker, run("add", row("t", value=other))) is None) == is_equal
 
 
 def test_random_fields_and_names_are_learned() -> None:
-    judge = Judge([], [run("add", row(f"cart:{token}", token=token, items=1)) for token in ("xQz", "pLm")])
-    assert signature(judge, run("add", row("cart:abc", token="abc", items=2))) == "changed cart:<id>.items"
-    assert judge.notes[0].endswith("cart:<id>.token")
+    checker = DataChecker([], [run("add", row(f"cart:{token}", token=token, items=1)) for token in ("xQz", "pLm")])
+    assert signature(checker, run("add", row("cart:abc", token="abc", items=2))) == "changed cart:<id>.items"
+    assert checker.notes[0].endswith("cart:<id>.token")
 
 
 def test_a_varying_number_of_rows_is_an_error() -> None:
     with pytest.raises(UnstableDataError, match=r'(?s)log: 1, and then 0.*ignore = \["old", "log"\]'):
-        Judge([], [run("add", row("log")), run("add")], ignore=["old"])
+        DataChecker([], [run("add", row("log")), run("add")], ignore=["old"])
 
 
 def test_a_random_number_in_the_seed_hides_no_other_difference() -> None:
     seed, other = [row("dice", value=1)], [row("dice", value=2)]
-    judge = Judge(seed, [run("add", *seed, row("sum", value=1)), run("", *other)._replace(seed=other)])
-    assert signature(judge, run("add", *other, row("sum", value=2))._replace(seed=other)) == "changed sum.value"
+    checker = DataChecker(seed, [run("add", *seed, row("sum", value=1)), run("", *other)._replace(seed=other)])
+    assert signature(checker, run("add", *other, row("sum", value=2))._replace(seed=other)) == "changed sum.value"
 
 
 def test_the_seeds_of_two_jobs_are_equated() -> None:
     seed = [row("users", id=A, salt="a" * 20), row("users", id=B, salt="b" * 20)]
     other = [row("users", id=D, salt="d" * 20), row("users", id=C, salt="c" * 20)]
-    judge = Judge(seed, [run("add", *seed, row("orders", user=A))])
-    assert signature(judge, run("add", *other, row("orders", user=D))._replace(seed=other)) is None
-    assert signature(judge, run("add", *other, row("orders", user=C))._replace(seed=other)) == "changed orders.user"
+    checker = DataChecker(seed, [run("add", *seed, row("orders", user=A))])
+    assert signature(checker, run("add", *other, row("orders", user=D))._replace(seed=other)) is None
+    assert signature(checker, run("add", *other, row("orders", user=C))._replace(seed=other)) == "changed orders.user"
 
 
 @pytest.mark.parametrize(
@@ -145,15 +145,15 @@ def test_any_bytes_are_a_payload(header: bytes, rest: bytes) -> None:
 
 def test_what_a_mere_restart_leaves_is_no_difference() -> None:
     first, second, third = (row("workers", id=id, state="idle") for id in (A, B, C))
-    judge = Judge([first, NEW], [run("pay", first, PAID)], restart=([first, NEW], [first, second, NEW]))
-    assert signature(judge, run("pay", second, third, PAID)) is None
-    assert signature(judge, run("pay", third, NEW)) == "stale orders.paid"
-    assert signature(judge, run("pay", row("workers", id=D, state="stuck"), PAID)) == "extra workers"
-    assert "workers" in judge.notes[0]
+    checker = DataChecker([first, NEW], [run("pay", first, PAID)], restart=([first, NEW], [first, second, NEW]))
+    assert signature(checker, run("pay", second, third, PAID)) is None
+    assert signature(checker, run("pay", third, NEW)) == "stale orders.paid"
+    assert signature(checker, run("pay", row("workers", id=D, state="stuck"), PAID)) == "extra workers"
+    assert "workers" in checker.notes[0]
 
 
 def test_the_announcement_of_a_start_may_have_another_pid() -> None:
     first, second, other = (call("POST", "/events", None, body) for body in (b"up=71", b"up=802", b"paid=71"))
-    judge = Judge([], [run("pay", PAID)], restart=([], [first]))
-    assert signature(judge, run("pay", PAID, second)) is None
-    assert signature(judge, run("pay", PAID, other)) == "extra POST /events"
+    checker = DataChecker([], [run("pay", PAID)], restart=([], [first]))
+    assert signature(checker, run("pay", PAID, second)) is None
+    assert signature(checker, run("pay", PAID, other)) == "extra POST /events"

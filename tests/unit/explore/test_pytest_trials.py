@@ -7,14 +7,14 @@ import pytest
 
 from quorate.explore.findings import Result, Verdict
 from quorate.explore.plan import Kind
-from quorate.explore.pytest_endings import Ending
-from quorate.explore.pytest_rules import RuleFields, Run, rules
-from quorate.explore.pytest_run import ending_of
-from quorate.explore.pytest_trials import Options, Search
+from quorate.explore.under_pytest.endings import Ending
+from quorate.explore.under_pytest.rules import PytestRun, RuleFields, rules
+from quorate.explore.under_pytest.single_run import ending_of
+from quorate.explore.under_pytest.trials import PytestOptions, PytestSearch
 from quorate.faults.request_log import LoggedRequest
 
 POP = LoggedRequest(0, "redis", "redis/1", 1, "", "LPOP", {"key": ["jobs"]}, True, "", "")
-PASSED = Run(Ending.PASSED, requests=[POP], fired=True, pid=1)
+PASSED = PytestRun(Ending.PASSED, requests=[POP], fired=True, pid=1)
 FAILED = PASSED._replace(ending=Ending.ASSERTION_FAILED, failure="AssertionError: 2")
 
 
@@ -40,16 +40,16 @@ class Scripted:
 
     name = "test"
 
-    def __init__(self, plain: Iterable[Run], faulty: Iterable[Run]) -> None:
+    def __init__(self, plain: Iterable[PytestRun], faulty: Iterable[PytestRun]) -> None:
         self.fixture_of = {"redis": "redis"}
         self._plain, self._faulty = chain(plain, repeat(PASSED)), chain(faulty, repeat(PASSED))
 
-    def run(self, rule: RuleFields | None, limit: float) -> Run:
+    def run(self, rule: RuleFields | None, limit: float) -> PytestRun:
         return next(self._faulty if rule else self._plain)
 
 
-def search(plain: Iterable[Run] = (), faulty: Iterable[Run] = (), jobs: int = 1) -> Result:
-    return Search(Scripted(plain, faulty), Options(jobs), lambda _: None).run()
+def search(plain: Iterable[PytestRun] = (), faulty: Iterable[PytestRun] = (), jobs: int = 1) -> Result:
+    return PytestSearch(Scripted(plain, faulty), PytestOptions(jobs), lambda _: None).run()
 
 
 def test_faults_with_one_cause_are_one_finding() -> None:

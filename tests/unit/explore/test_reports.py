@@ -7,16 +7,16 @@ from xml.etree import ElementTree
 import pytest
 
 from quorate.explore.advice import Diagnosis, diagnose
-from quorate.explore.data import Change, ChangeKind, Difference, Entry, EntryKind
+from quorate.explore.data import Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.findings import ANY_APP, ActionResult, Event, Result, Trial, Verdict
 from quorate.explore.reports import html, junit, text
 
-ORDER = Entry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
+ORDER = DataEntry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
 STALE = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={"id": "1", "paid": "true"}))
 DOUBLED = Change(ChangeKind.DOUBLED, ORDER)
-UNSENT = Change(ChangeKind.MISSING, Entry(EntryKind.RECORD, "events", {}))
-LOGGED = Change(ChangeKind.EXTRA, Entry(EntryKind.ROW, "errors", {}))
-MARKED = Change(ChangeKind.DOUBLED, Entry(EntryKind.ROW, "processed", {"id": "<id>", "at": "<time>"}))
+UNSENT = Change(ChangeKind.MISSING, DataEntry(EntryKind.RECORD, "events", {}))
+LOGGED = Change(ChangeKind.EXTRA, DataEntry(EntryKind.ROW, "errors", {}))
+MARKED = Change(ChangeKind.DOUBLED, DataEntry(EntryKind.ROW, "processed", {"id": "<id>", "at": "<time>"}))
 EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
 
 

@@ -98,8 +98,8 @@ def acceptance(found: Finding) -> list[str]:
     if not differences:
         return []
     lines = [f"accept = {_toml(one.signature for one in differences)}"]
-    if places := [place for one in differences for change in one.changes for place in change.places]:
-        lines.append(f"# or, for bookkeeping that never matters: ignore = {_toml(places)}")
+    if locations := [location for one in differences for change in one.changes for location in change.locations]:
+        lines.append(f"# or, for bookkeeping that never matters: ignore = {_toml(locations)}")
     return lines
 
 

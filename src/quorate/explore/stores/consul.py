@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Store, StoreBusyError
 from quorate.inspection.consul import ConsulInspector, ConsulKey
 
@@ -33,9 +33,11 @@ class ConsulStore(Store):
             if not restored:
                 raise StoreBusyError(f"cannot restore the Consul key {name}: the application is writing it")
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         keys = await self._keys()
-        return [Entry(EntryKind.CONSUL_KEY, name, payloads.fields("value", key.value)) for name, key in keys.items()]
+        return [
+            DataEntry(EntryKind.CONSUL_KEY, name, payloads.fields("value", key.value)) for name, key in keys.items()
+        ]
 
     async def _keys(self) -> dict[str, ConsulKey]:
         return {key.key: key for key in await self._client.all_keys()}

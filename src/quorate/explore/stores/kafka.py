@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Store, StoreError
 from quorate.inspection.kafka import KafkaClient, Login, Record
 
@@ -32,7 +32,7 @@ class KafkaStore(Store):
     async def mark(self) -> None:
         self.starts = await self._end_offsets()
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         entries = []
         for topic, ends in (await self._end_offsets()).items():
             starts = dict.fromkeys(ends, 0) | self.starts.get(topic, {})
@@ -54,10 +54,10 @@ class KafkaStore(Store):
         return offsets
 
 
-def _entry(record: Record) -> Entry:
+def _entry(record: Record) -> DataEntry:
     fields = {} if record.key is None else payloads.fields("key", record.key)
     fields |= payloads.fields("value", record.value)
     for name, value in record.headers:
         if not name.lower().startswith(_TRACING_HEADERS):
             fields |= payloads.fields(f"headers.{name}", value)
-    return Entry(EntryKind.RECORD, record.topic, fields)
+    return DataEntry(EntryKind.RECORD, record.topic, fields)

@@ -5,14 +5,14 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Store
 
 _FORM: Final = re.compile(rb"[\w%.\[\]-]+=(?!=*\Z)[^&\s]*(?:&[\w%.\[\]-]+=[^&\s]*)*")
 _KEY: Final = "Idempotency-Key"
 
 
-def call(method: str, path: str, idempotency_key: str | None, body: bytes) -> Entry:
+def call(method: str, path: str, idempotency_key: str | None, body: bytes) -> DataEntry:
     """Return the entry for an HTTP call. ``path`` may have a query."""
     path, _, query = path.partition("?")
     fields = {_KEY: idempotency_key} if idempotency_key else {}
@@ -20,7 +20,7 @@ def call(method: str, path: str, idempotency_key: str | None, body: bytes) -> En
         fields |= payloads.fields("query", _parameters(query))
     if body:
         fields |= payloads.fields("body", _parameters(payloads.text(body)) if _FORM.fullmatch(body) else body)
-    return Entry(EntryKind.CALL, f"{method} {path}", fields, (_KEY,) if idempotency_key else ())
+    return DataEntry(EntryKind.CALL, f"{method} {path}", fields, (_KEY,) if idempotency_key else ())
 
 
 def _parameters(form: str) -> dict[str, str]:
@@ -30,17 +30,17 @@ def _parameters(form: str) -> dict[str, str]:
     return found
 
 
-def publication(channel: str | bytes, message: str | bytes) -> Entry:
+def publication(channel: str | bytes, message: str | bytes) -> DataEntry:
     """Return the entry for a Redis publication."""
     name = payloads.text(channel) if isinstance(channel, bytes) else channel
-    return Entry(EntryKind.PUBLICATION, name, payloads.fields("message", message))
+    return DataEntry(EntryKind.PUBLICATION, name, payloads.fields("message", message))
 
 
 class MessageStore(Store):
     """The messages that the proxy has seen during the present run."""
 
     def __init__(self) -> None:
-        self._entries: list[Entry] = []
+        self._entries: list[DataEntry] = []
 
     def add_call(self, method: str, path: str, idempotency_key: str | None, body: bytes) -> None:
         self._entries.append(call(method, path, idempotency_key, body))
@@ -57,5 +57,5 @@ class MessageStore(Store):
     async def mark(self) -> None:
         self._entries.clear()
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         return list(self._entries)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.extras import importing
 from quorate.explore import payloads
-from quorate.explore.data import FIRST_NEW_ID, Entry, EntryKind
+from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
 from quorate.explore.stores.store import Store, StoreBusyError, StoreError
 
 with importing("postgres", "Searching an application on PostgreSQL"):
@@ -41,13 +41,13 @@ class _Table(NamedTuple):
     def identifier(self) -> Identifier:
         return Identifier(self.schema, self.name)
 
-    def entry(self, row: str) -> Entry:
+    def entry(self, row: str) -> DataEntry:
         fields = {}
         for column, value in json.loads(row, parse_float=str).items():
             binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
             fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
         resource = self.name if self.schema == "public" else f"{self.schema}.{self.name}"
-        return Entry(EntryKind.ROW, resource, fields, self.primary_key)
+        return DataEntry(EntryKind.ROW, resource, fields, self.primary_key)
 
 
 class PostgresStore(Store):
@@ -84,7 +84,7 @@ class PostgresStore(Store):
                 async with cursor.copy(SQL("COPY {} FROM STDIN").format(table.identifier)) as copy:
                     await copy.write(self._seed_copies.get(table, b""))
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         async with self._transaction("read") as cursor:
             tables = await _rows(cursor)
         return [table.entry(row) for table, rows in tables.items() for row in rows]

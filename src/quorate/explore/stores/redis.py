@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from quorate.common.time_units import SECOND
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Store
 from quorate.inspection.sentinel import SentinelInspector
 
@@ -45,7 +46,7 @@ for _, key in ipairs(redis.call('KEYS', '*')) do
 end
 """
 """Shortens the TTLs, and lengthens the idle time after which a consumer claims the entries of a dead one."""
-_TIMEOUT_SECONDS: Final = 30
+_TIMEOUT: Final = 30 * SECOND
 
 
 class _Dump(NamedTuple):
@@ -65,7 +66,7 @@ class RedisStore(Store):
         host = url.netloc.rpartition("@")[2]
         self._address = host if url.port else f"{host}:6379"
         user, password = unquote(url.username or ""), unquote(url.password or "")
-        self._client = SentinelInspector(self._address, timeout=_TIMEOUT_SECONDS, user=user, password=password)
+        self._client = SentinelInspector(self._address, timeout=_TIMEOUT / SECOND, user=user, password=password)
         self._seed: dict[tuple[str, bytes], _Dump] = {}
 
     async def save_seed(self) -> None:
@@ -83,8 +84,8 @@ class RedisStore(Store):
                 commands += [("SELECT", database), ("RESTORE", _argument(key), ttl, _argument(dump.value), "REPLACE")]
         await self._execute(("MULTI",), *commands, ("EXEC",))
 
-    async def read(self) -> list[Entry]:
-        entries: list[Entry] = []
+    async def read(self) -> list[DataEntry]:
+        entries: list[DataEntry] = []
         for database, keys in (await self._in_each_database(_READ)).items():
             prefix = "" if database == "0" else f"db{database}/"
             for key, kind, value in sorted(keys):
@@ -114,22 +115,22 @@ def _argument(data: bytes) -> str:
     return data.decode(errors="surrogateescape")
 
 
-def _entries(key: str, kind: bytes, value: Any) -> Iterator[Entry]:
+def _entries(key: str, kind: bytes, value: Any) -> Iterator[DataEntry]:
     """Yield a hash as one row, and a collection as one entry for each member."""
     match kind:
         case b"hash":
-            yield Entry(EntryKind.KEY, key, _named_fields(value))
+            yield DataEntry(EntryKind.KEY, key, _named_fields(value))
         case b"list" | b"set":
             for member in value:
-                yield Entry(EntryKind.KEY, key, payloads.fields("member", member))
+                yield DataEntry(EntryKind.KEY, key, payloads.fields("member", member))
         case b"zset":
             for member, score in _pairs(value):
-                yield Entry(EntryKind.KEY, key, payloads.fields("member", member) | {"score": score.decode()})
+                yield DataEntry(EntryKind.KEY, key, payloads.fields("member", member) | {"score": score.decode()})
         case b"stream":
             for _, names_and_values in value:
-                yield Entry(EntryKind.RECORD, key, _named_fields(names_and_values))
+                yield DataEntry(EntryKind.RECORD, key, _named_fields(names_and_values))
         case _:
-            yield Entry(EntryKind.KEY, key, payloads.fields("value", value))
+            yield DataEntry(EntryKind.KEY, key, payloads.fields("value", value))
 
 
 def _pairs(reply: list[bytes]) -> list[tuple[bytes, bytes]]:

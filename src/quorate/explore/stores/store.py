@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 
 from quorate.errors import QuorateError
-from quorate.explore.data import Entry
+from quorate.explore.data import DataEntry
 
 
 class StoreError(QuorateError):
@@ -30,7 +30,7 @@ class Store(ABC):
         """Put the seed back while the application is running, and ``mark``. Call it before every run."""
 
     @abstractmethod
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         """Return the present data."""
 
     async def mark(self) -> None:

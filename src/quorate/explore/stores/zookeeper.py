@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.explore import payloads
-from quorate.explore.data import Entry, EntryKind
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.masks import NEW_ID
 from quorate.explore.stores.store import Store
 from quorate.inspection.errors import NotFoundError
@@ -43,7 +43,7 @@ class ZooKeeperStore(Store):
             elif present[path] != data:
                 await self._client.set(path, data)
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[DataEntry]:
         present = {znode.path: znode.data for znode in await self._znodes()}
         # An empty znode of the seed may become a folder during any run, so only its absence is an entry.
         empty_in_seed = {path for path, data in self._seed.items() if not data}
@@ -68,5 +68,5 @@ class ZooKeeperStore(Store):
         return [znode for znode in znodes if not znode.stat.ephemeral_owner]
 
 
-def _entry(path: str, fields: dict[str, str]) -> Entry:
-    return Entry(EntryKind.ZNODE, _SEQUENCE_NUMBER.sub(NEW_ID, path), fields)
+def _entry(path: str, fields: dict[str, str]) -> DataEntry:
+    return DataEntry(EntryKind.ZNODE, _SEQUENCE_NUMBER.sub(NEW_ID, path), fields)

@@ -529,6 +529,20 @@ def process_ids() -> list[int]:
     return sorted(found, key=lambda pid: pid <= newest)  # Higher ids are from before the counter wrapped around.
 
 
+def thread_ids(pid: int) -> list[int]:
+    """Return the ids of a process's threads, or none if it has ended or the system has no procfs."""
+    try:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    except OSError:
+        return []
+
+
+def unlink_shared_memory(name: str) -> None:
+    """Delete a POSIX shared memory object or semaphore, if it exists and the system shows it as a file."""
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(f"/dev/shm/{name}")
+
+
 def has_socket(pid: int, inode: int) -> bool:
     """Return whether a process has a descriptor for the socket with this inode."""
     folder, link = f"/proc/{pid}/fd", f"socket:[{inode}]"

@@ -20,13 +20,13 @@ import pytest
 
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError
-from quorate.explore import pytest_run
 from quorate.explore.findings import Verdict
 from quorate.explore.process import KeptProcess
-from quorate.explore.pytest_endings import Ending
-from quorate.explore.pytest_rules import RuleFields, Run
-from quorate.explore.pytest_trials import Options, Search
 from quorate.explore.reports.text import render
+from quorate.explore.under_pytest import single_run
+from quorate.explore.under_pytest.endings import Ending
+from quorate.explore.under_pytest.rules import PytestRun, RuleFields
+from quorate.explore.under_pytest.trials import PytestOptions, PytestSearch
 from quorate.runtime.process import interpreter, syscalls
 from quorate.testing import Cluster
 from quorate.testing.specs import Spec
@@ -66,7 +66,7 @@ class _Test:
         has_cwd = "" in sys.path or str(config.invocation_params.dir) in sys.path
         return interpreter.command("-m", "pytest", *words[:end], *further, *words[end:], imports_from_cwd=has_cwd)
 
-    def run(self, rule: RuleFields | None, limit: float) -> Run:
+    def run(self, rule: RuleFields | None, limit: float) -> PytestRun:
         with ExitStack() as stack:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-", ignore_cleanup_errors=True))
             clusters = {
@@ -80,14 +80,14 @@ class _Test:
                 "rule": rule,
                 "fixture": rule and self.fixture_of[str(rule["service"])],
             }
-            Path(folder, pytest_run.ORDER).write_text(json.dumps(order), encoding="utf-8")
-            environment, cwd = os.environ | pytest_run.environment(folder), self._item.config.invocation_params.dir
+            Path(folder, single_run.ORDER).write_text(json.dumps(order), encoding="utf-8")
+            environment, cwd = os.environ | single_run.environment(folder), self._item.config.invocation_params.dir
             # A stalled run is judged before it is ended, which may itself make an assertion fail.
             process = stack.enter_context(closing(KeptProcess(self._words(folder), environment, str(cwd))))
             started = time.monotonic()
             status = process.run(limit, self._stopped)
             duration = time.monotonic() - started
-            facts = pytest_run.read_facts(folder)
+            facts = single_run.read_facts(folder)
             outcome, failure = Ending[facts.get("ending", "PASSED")], facts.get("failure", "")
             if outcome is Ending.PASSED and (status != 0 or "ended" not in facts):
                 end = f"It was still running after {limit:.0f} s." if status is None else f"It exited with {status}."
@@ -102,7 +102,7 @@ class _Test:
             requests.sort(key=lambda one: one.time)
             # A run that did not reach its end has left its rule.
             fired = facts.get("fired", any(row["fired"] for parts, _ in logs for row in parts.control.rules()))
-            return Run(outcome, failure, requests, fired, duration, process.pid)
+            return PytestRun(outcome, failure, requests, fired, duration, process.pid)
 
 
 class Searcher:
@@ -120,7 +120,7 @@ class Searcher:
             if (value := getattr(option, f"quorate_{name}")) is not None and not value > 0:
                 raise pytest.UsageError(f"--quorate-{name}: expected a number above 0, found {value:g}")
         workers = getattr(config, "workerinput", {}).get("workercount", 1)
-        self._options = Options(
+        self._options = PytestOptions(
             jobs=option.quorate_jobs or max(1, min(8, 2 * syscalls.cpu_count()) // workers),
             budget=option.quorate_budget or 0.0,
             limit=option.quorate_limit or 0.0,
@@ -165,7 +165,7 @@ class Searcher:
                 specs = self._specs(item)
                 jobs = 1 if any(spec.fixed_ports for spec in specs.values()) else self._options.jobs
                 options = self._options._replace(jobs=jobs, stopped=stopped)
-                result = Search(_Test(item, specs, stopped), options, _progress).run()
+                result = PytestSearch(_Test(item, specs, stopped), options, _progress).run()
             except _SkippedError as skipped:
                 skip(str(skipped))
             except (QuorateError, OSError) as failure:

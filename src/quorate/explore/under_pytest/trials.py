@@ -7,15 +7,16 @@ from dataclasses import replace
 from itertools import dropwhile
 from typing import Final, NamedTuple, Protocol
 
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError
 from quorate.explore.findings import Event, Result, Trial, Verdict
 from quorate.explore.plan import Experiment, Kind
-from quorate.explore.pytest_endings import Ending
-from quorate.explore.pytest_rules import RuleFields, Run, rules
+from quorate.explore.under_pytest.endings import Ending
+from quorate.explore.under_pytest.rules import PytestRun, RuleFields, rules
 from quorate.faults import rule_text
 
 _RECORDING_LIMIT: Final = 600.0
-_RETRY_MARGIN_MS: Final = 100
+_RETRY_MARGIN: Final = 100 * MILLISECOND
 _REPLAYS: Final = 3
 """The attempts to repeat a failure. A fault can need a certain order of the application's threads."""
 _VERDICTS: Final = {
@@ -33,11 +34,11 @@ class Subject(Protocol):
     fixture_of: dict[str, str]
     """The name of the fixture for each service."""
 
-    def run(self, rule: RuleFields | None, limit: float) -> Run:
+    def run(self, rule: RuleFields | None, limit: float) -> PytestRun:
         """Run the test from empty clusters, for at most ``limit`` seconds."""
 
 
-class Options(NamedTuple):
+class PytestOptions(NamedTuple):
     """The settings of a search. Times are in seconds."""
 
     jobs: int = 1
@@ -53,10 +54,10 @@ class _NoVerdictError(Exception):
     """The search cannot go on."""
 
 
-class Search:
+class PytestSearch:
     """Records a test, runs it once for each fault, and replays the failures. ``progress`` gets a line for each step."""
 
-    def __init__(self, subject: Subject, options: Options, progress: Callable[[str], None]) -> None:
+    def __init__(self, subject: Subject, options: PytestOptions, progress: Callable[[str], None]) -> None:
         self._subject = subject
         self._options = options
         self._progress = progress
@@ -81,7 +82,7 @@ class Search:
         result.duration = time.monotonic() - started
         return result
 
-    def _run(self, rule: RuleFields | None = None) -> Run:
+    def _run(self, rule: RuleFields | None = None) -> PytestRun:
         """Run the test once. An interrupted run has no verdict, because Ctrl-C may also have stopped its cluster."""
         self._check_interruption()
         try:
@@ -96,7 +97,7 @@ class Search:
         if self._options.stopped():
             raise _NoVerdictError("the search was interrupted")
 
-    def _record(self) -> tuple[Run, Run]:
+    def _record(self) -> tuple[PytestRun, PytestRun]:
         self._progress("recording the test without faults")
         first = self._run()
         if first.ending is not Ending.PASSED:
@@ -115,7 +116,7 @@ class Search:
             self._result.notes.append("Two runs at once failed, so one ran at a time. They may share a file or a port.")
         return first, self._pass_again()
 
-    def _pass_again(self) -> Run:
+    def _pass_again(self) -> PytestRun:
         run = self._run()
         if run.ending is not Ending.PASSED:
             self._result.findings.clear()
@@ -156,7 +157,7 @@ class Search:
         run = self._run(rule)
         if experiment.kind is Kind.LATE_RESPONSE and run.ending is Ending.ERROR and (ms := _ms_until_retry(run)):
             # The retries wait behind a late response, so all of them may time out. Release it at the first.
-            rule = {**rule, "ms": ms + _RETRY_MARGIN_MS}
+            rule = {**rule, "ms": ms + _RETRY_MARGIN // MILLISECOND}
             run = self._run(rule)
         point = experiment.step.point
         # The number of empty polls varies, so a rule may hit one of them instead of the poll that finds work.
@@ -187,7 +188,7 @@ class Search:
             self._pass_again()
 
 
-def _ms_until_retry(run: Run) -> int:
+def _ms_until_retry(run: PytestRun) -> int:
     """Return the time from the request with the fault to its first repetition, or 0 if there is none."""
     later = list(dropwhile(lambda request: not request.fault, run.requests))
     for request in later[1:]:
@@ -196,7 +197,7 @@ def _ms_until_retry(run: Run) -> int:
     return 0
 
 
-def _events(run: Run, fault: str) -> list[Event]:
+def _events(run: PytestRun, fault: str) -> list[Event]:
     """Return the requests that are more than the heartbeats and handshakes of a client."""
     events = []
     for request in run.requests:

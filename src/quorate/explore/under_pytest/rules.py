@@ -10,9 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.explore import plan
 from quorate.explore.plan import Experiment, Kind, Point, Step
-from quorate.explore.pytest_endings import Ending
+from quorate.explore.under_pytest.endings import Ending
 from quorate.faults import protocols
 from quorate.faults.request_log import NO_RESPONSE, LoggedRequest
 
@@ -21,11 +22,11 @@ RuleFields = Mapping[str, object]
 
 _TEST: Final = "test"
 _CHILD: Final = "child process"
-_LATE_MS: Final = 8000
+_LATE: Final = 8 * SECOND
 """The longest delay of a response. It exceeds the common timeouts of 1 to 5 s."""
 
 
-class Run(NamedTuple):
+class PytestRun(NamedTuple):
     """One run of a test, from empty clusters."""
 
     ending: Ending
@@ -41,7 +42,7 @@ class Run(NamedTuple):
         return _TEST if request.pid in (0, self.pid) else _CHILD
 
 
-def rules(first: Run, second: Run) -> dict[Experiment, RuleFields]:
+def rules(first: PytestRun, second: PytestRun) -> dict[Experiment, RuleFields]:
     """Return the experiments for the effects that two runs without a fault share, each with its rule."""
     positions, repeated = dict(_steps(first)), dict(_steps(second))
     common = [step for step in positions if step in repeated]
@@ -69,7 +70,7 @@ def _experiments(steps: Sequence[Step]) -> list[Experiment]:
     return plan.experiments({_TEST: steps}, rivals=(), workers=()) + expiries + delays
 
 
-def _exposed(run: Run, kind: Kind) -> list[int]:
+def _exposed(run: PytestRun, kind: Kind) -> list[int]:
     """Return the positions of the requests that a fault can hit: a kill needs a child, and an expiry a session."""
     positions = []
     session_holders = set()
@@ -91,7 +92,7 @@ def _shows_session(request: LoggedRequest) -> bool:
     return request.service == "zookeeper" or request.operation in ("JoinGroup", "ConsumerGroupHeartbeat")
 
 
-def _steps(run: Run) -> Iterator[tuple[Step, int]]:
+def _steps(run: PytestRun) -> Iterator[tuple[Step, int]]:
     """Yield each effect, with the position of its request."""
     occurrences: Counter[Point] = Counter()
     for position, request in enumerate(run.requests):
@@ -125,7 +126,7 @@ def _action(experiment: Experiment) -> RuleFields | None:
     match experiment.kind:
         case Kind.LOST_RESPONSE:
             return {"action": "drop_response"}
-        case Kind.REFUSAL:
+        case Kind.ERROR:
             error = protocols.load(point.service).refusals.get(point.operation)
             return {"action": "error", "error": error} if error else {"action": "drop_request"}
         case Kind.KILL_BEFORE | Kind.KILL_AFTER:
@@ -133,5 +134,5 @@ def _action(experiment: Experiment) -> RuleFields | None:
         case Kind.EXPIRY if point.operation in protocols.load(point.service).expirable:
             return {"action": "expire"}
         case Kind.LATE_RESPONSE:
-            return {"action": "delay_response", "ms": _LATE_MS}
+            return {"action": "delay_response", "ms": _LATE // MILLISECOND}
     return None

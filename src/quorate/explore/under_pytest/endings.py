@@ -8,7 +8,7 @@ _CLIENTS: Final = ("aiokafka", "confluent_kafka", "consul", "kafka", "kazoo", "p
 
 
 class Ending(Enum):
-    """How one run of a test has ended."""
+    """The result of one run of a test."""
 
     PASSED = "passed"
     ASSERTION_FAILED = "assertion failed"

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from quorate.common.time_units import SECOND
-from quorate.explore.pytest_endings import Ending, classify
+from quorate.explore.under_pytest.endings import Ending, classify
 
 if TYPE_CHECKING:
     from quorate.testing import Cluster

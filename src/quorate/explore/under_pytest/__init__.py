@@ -1,0 +1,1 @@
+"""``pytest --quorate-explore``: the search of tests that use Quorate's fixtures."""
