@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, example, given
 from hypothesis import strategies as st
 
 from quorate.cluster.services import SERVICES
@@ -72,7 +72,10 @@ def test_sentinels_must_name_the_same_master(port: int) -> None:
 
 
 @given(st.binary(max_size=60), st.sampled_from([b"", b"[]", b'{"problem": 1}', b'{"view": {}}']))
+@example(b"R\0\0\0", b"")
+@example(b"HTTP/1.", b"")
 def test_malformed_responses_are_not_green(noise: bytes, health: bytes) -> None:
+    assume(not noise.startswith((b"HTTP/1.0 ", b"HTTP/1.1 ")))  # Any status is a valid response of the service http.
     body = noise + MARKER.encode() + health
     for name, service in SERVICES.items():
         for response in (noise, body, (len(body).to_bytes(4) + body) * 3):

@@ -1,5 +1,6 @@
 """The service table entry for an HTTP service of the user. It is always upstream, so its one member is a proxy."""
 
+import re
 from collections.abc import Sequence
 
 from quorate.cluster.services.table import Service, StatusProbe
@@ -9,7 +10,7 @@ PROBE = b"GET %b HTTP/1.0\r\nHost: localhost\r\nUser-Agent: %b\r\n\r\n" % (NO_OP
 
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    return ("standalone",) if responses[0].startswith(b"HTTP/1.") else None
+    return ("standalone",) if re.match(rb"HTTP/1\.[01] \d{3}\b", responses[0]) else None
 
 
 SERVICE = Service(

@@ -191,7 +191,7 @@ def _is_complete(response: bytes) -> bool:
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     """A server that accepts connections begins to authenticate. One that starts or stops sends an ErrorResponse."""
-    if responses[0].startswith(b"R\0\0\0"):
+    if re.match(rb"(?s)R\0\0\0[\x08-\xff]\0\0\0[\0-\x0a]", responses[0]) and _is_complete(responses[0]):
         return ("primary",)
     return ("",) if responses[0].startswith(b"E\0\0") else None
 
