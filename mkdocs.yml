@@ -141,6 +141,7 @@ nav:
           - internals/verification/planted-bugs.md
           - internals/verification/mutation-testing.md
           - internals/verification/bugs-found.md
+          - internals/verification/public-projects.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
           - internals/benchmarks/zookeeper.md
