@@ -77,16 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="start this compose file's servers, except those of --services and --upstream (may be repeated)",
     )
-    parser.add_argument(
-        "--compose-skip", metavar="NAME,…", action="append", default=[], help="leave out these services of the file"
-    )
-    parser.add_argument(
-        "--compose-allow",
-        choices=("files", "programs"),
-        action="append",
-        default=[],
-        help="let the file read outside its project, or run programs",
-    )
+    add_compose_arguments(parser)
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
     )
@@ -144,6 +135,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--fsync", action="store_true", help="sync the files even in a temporary data folder")
 
 
+def add_compose_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options that the errors about a compose file name."""
+    parser.add_argument(
+        "--compose-skip", metavar="NAME,…", action="append", default=[], help="leave out these services of the file"
+    )
+    parser.add_argument(
+        "--compose-allow",
+        choices=("files", "programs"),
+        action="append",
+        default=[],
+        help="let the file read outside its project, or run programs",
+    )
+
+
 def producers(arguments: argparse.Namespace) -> list[Producer]:
     """Check the options, hide the secrets among them, and return the producers of the members. Raises UsageError."""
     if not arguments.compose:
@@ -152,15 +157,16 @@ def producers(arguments: argparse.Namespace) -> list[Producer]:
         return [_ensembles(arguments)]
     if arguments.services or arguments.upstream:
         ensembles = _ensembles(arguments)
-        return [ensembles, _composition(arguments, services(arguments))]
+        return [ensembles, containers(arguments.compose, arguments, services(arguments))]
     for name in ("nodes", "set", "unset", "security", "port", "port_base", "standard_ports", "bind", "advertise"):
         if getattr(arguments, name) not in (None, False, [], HOST):
             option = f"--{name.replace('_', '-')}"
             raise UsageError(f"{option} applies only to --services; change a container in a second --compose file")
-    return [_composition(arguments, ())]
+    return [containers(arguments.compose, arguments, ())]
 
 
-def _composition(arguments: argparse.Namespace, replaced: Collection[str]) -> Producer:
+def containers(files: Sequence[str], arguments: argparse.Namespace, replaced: Collection[str]) -> Producer:
+    """Read compose files with the options of ``add_compose_arguments``, and report what starts. Raises UsageError."""
     # Imported on demand, to keep start-up fast.
     from pathlib import Path
 
@@ -169,7 +175,7 @@ def _composition(arguments: argparse.Namespace, replaced: Collection[str]) -> Pr
 
     skipped = [name for names in arguments.compose_skip for name in names.split(",")]
     permissions = [Permission(name) for name in arguments.compose_allow]
-    composition = Composition([Path(each) for each in arguments.compose], permissions, skipped, replaced)
+    composition = Composition([Path(each) for each in files], permissions, skipped, replaced)
     sys.stderr.writelines(f"quorate: {printable(line)}\n" for line in composition.report)
     return composition
 

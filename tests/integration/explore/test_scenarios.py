@@ -65,6 +65,15 @@ def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_pat
     assert "The budget" not in output
 
 
+def test_a_compose_files_database_needs_the_users_permission(tmp_path: Path) -> None:
+    (tmp_path / "compose.yml").write_text("services: {db: {image: postgres, environment: [POSTGRES_PASSWORD=x]}}")
+    scenario = write(tmp_path, "sleep 999", "false")
+    scenario.write_text(scenario.read_text().replace("services = ['redis']", "compose = 'compose.yml'"))
+    assert "only a superuser can restore" in explore(scenario, 2)
+    scenario.write_text(f"schema = 'exit 5'\n{scenario.read_text()}")
+    assert "schema exited with status 5" in explore(scenario, 3, "--compose-allow=programs")
+
+
 def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:
     keys = """schema = 'echo "[$DATABASE_URL$PGHOST$BROKER] $CHOSEN"; false'\nenv = {CHOSEN = '$BROKER'}"""
     inherited = {"DATABASE_URL": "mysql://live", "PGHOST": "live", "BROKER": "redis://live"}

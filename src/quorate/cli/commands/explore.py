@@ -42,9 +42,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME=HOST:PORT,…",
         action="append",
         default=[],
-        help="use these running servers of kafka, redis, zookeeper or consul (may be repeated)",
+        help="use these running servers of postgres, kafka, redis, zookeeper or consul (may be repeated)",
     )
     add("--reset", metavar="COMMAND", default="", help="a shell command that resets the upstream data before each run")
+    up_options.add_compose_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -108,11 +109,14 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
             raise UsageError(f"--upstream {name} needs --reset COMMAND: the search resets only its own servers")
     producer: Producer
     if scenario.compose:
-        from quorate.compose.composition import Composition  # on demand, to keep start-up fast
-
-        producer = composition = Composition([scenario.folder / scenario.compose], [], [], ())
-        for line in composition.report:
-            report(line)
+        producer = up_options.containers([str(scenario.folder / scenario.compose)], arguments, ())
+        if "postgres" in producer.services and "programs" not in arguments.compose_allow:
+            raise UsageError(
+                f"{scenario.compose}: only a superuser can restore PostgreSQL's data between runs; "
+                "if you trust the file, pass --compose-allow programs"
+            )
+    elif arguments.compose_skip or arguments.compose_allow:
+        raise UsageError(f"--compose-skip and --compose-allow have no effect without compose in {scenario.path}")
     else:
         sizes = {name: None if name in upstream else 1 for name in scenario.services}
         settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
@@ -136,6 +140,8 @@ def _jobs(scenario: Scenario, arguments: argparse.Namespace) -> int:
 
 def _command(arguments: argparse.Namespace) -> str:
     words = ["quorate", "explore", arguments.scenario, *(f"--upstream={one}" for one in arguments.upstream)]
+    words += [f"--compose-skip={names}" for names in arguments.compose_skip]
+    words += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
     return shlex.join([*words, "--reset", arguments.reset] if arguments.reset else words)
 
 
