@@ -153,7 +153,10 @@ def same_cause(one: Trial, other: Trial) -> bool:
     if one.race:
         # Either side of a race can be the one that is held, and a stale write undoes whatever its rival wrote.
         same_write = one.point == other.point and bool(resources & other_resources)
-        same_code = same_process and (same_action or sorted(names) == sorted(other_names))
+        same_pair = sorted(names) == sorted(other_names)
+        if same_pair and same_process and _stale(one.difference) & _stale(other.difference):
+            return True
+        same_code = same_process and (same_action or same_pair)
         return not set(names).isdisjoint(other_names) and (same_symptom or same_write or (same_code and share_damage))
 
     if _doubles(one.difference) != _doubles(other.difference):
@@ -172,6 +175,10 @@ def same_cause(one: Trial, other: Trial) -> bool:
 
 def _resources(difference: Difference) -> set[str]:
     return {change.entry.resource for change in difference.changes}
+
+
+def _stale(difference: Difference) -> set[str]:
+    return {change.entry.resource for change in difference.changes if change.kind is ChangeKind.STALE}
 
 
 def _only_adds(difference: Difference) -> bool:

@@ -89,6 +89,8 @@ def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
     result = Result("shop")
     assert result.add(undone("name"))
     assert not result.add(undone("address"))
+    # If the commit is held instead of the update, the other action of the pair loses.
+    assert not result.add(replace(undone("paid"), actions=undone("name").actions, point="web: UPDATE"))
 
 
 def test_a_half_done_action_is_one_cause_wherever_it_stops() -> None:
