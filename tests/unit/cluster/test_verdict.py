@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 import pytest
-from hypothesis import assume, example, given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorate.cluster.services import SERVICES
@@ -75,9 +75,10 @@ def test_sentinels_must_name_the_same_master(port: int) -> None:
 @example(b"R\0\0\0", b"")
 @example(b"HTTP/1.", b"")
 def test_malformed_responses_are_not_green(noise: bytes, health: bytes) -> None:
-    assume(not noise.startswith((b"HTTP/1.0 ", b"HTTP/1.1 ")))  # Any status is a valid response of the service http.
     body = noise + MARKER.encode() + health
     for name, service in SERVICES.items():
+        if name == "http" and noise.startswith((b"HTTP/1.0 ", b"HTTP/1.1 ")):
+            continue  # For this service alone, any status line is a valid response.
         for response in (noise, body, (len(body).to_bytes(4) + body) * 3):
             found = service.evidence([response] * len(service.probes))
             assert found is None or found.problem, name
