@@ -12,7 +12,7 @@ ANY_APP: Final = "an app"
 
 
 class ActionResult(NamedTuple):
-    """An action of a run, and whether its caller was told of success."""
+    """An action of a run, and whether it reported success."""
 
     name: str
     succeeded: bool

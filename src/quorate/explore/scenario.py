@@ -46,7 +46,7 @@ schema = "python manage.py migrate"  # runs before the apps start
 web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
 # worker = "celery -A shop worker"
 
-# Actions get no faults. Exit status 0 means that the caller was told of success.
+# Actions get no faults. Exit status 0 means that the action reported success.
 [actions]
 pay = "curl -fsS -XPOST $WEB/orders/1/pay"
 cancel = "curl -fsS -XPOST $WEB/orders/1/cancel"
