@@ -89,10 +89,10 @@ class Traffic:
 
     def polls(self, process: str) -> dict[Point, list[float]]:
         """Return the times of the requests with which an idle process looks for work."""
-        found = {}
+        found: dict[Point, list[float]] = {}
         for (point, outcome), times in self.background.items():
             if point.process == process and not outcome.effect and point.operation not in _UPKEEP:
-                found[point] = times
+                found.setdefault(point, []).extend(times)
         return found
 
     def before(self, point: Point, exchange: Exchange) -> Fault | None:
@@ -138,6 +138,8 @@ class Traffic:
             self.background.setdefault(signature, []).append(self.clock.now)
         if is_known or signature.point.operation in _UPKEEP:
             return False
+        if signature.point.operation == "Metadata" and not (signature.outcome.error or self.run.fired):
+            return False  # Kafka's clients refresh it on a timer. After an error, it shows that they are retrying.
         self._reads[signature] += 1
         return signature.outcome.effect or self._reads[signature] <= _READS_MAX
 
