@@ -32,6 +32,12 @@ def mark() -> None:
     call("SET", "done", "yes")
 
 
+def mirror() -> None:
+    """Keep a connection to a server whose address does not come from the search."""
+    socket.create_connection(("127.0.0.1", int(os.environ["MIRROR"]))).detach()
+    mark()
+
+
 def count() -> None:
     call("SET", "count", str(int(call("GET", "count") or 0) + 1))
 
@@ -104,6 +110,19 @@ def sign() -> None:
     """Write a value that follows from a sequence, which starts alike in every job."""
     os.environ["SIGNATURE"] = os.environ.get("SIGNATURE", "") + "x"
     call("SET", "signature", os.environ["SIGNATURE"])
+
+
+def log_and_mark() -> None:
+    call("SET", "log", str(time.time()))
+    mark()
+
+
+def sweep(*handlers: str) -> None:
+    """Delete a log that is an hour old, after running the handlers that finish its work."""
+    if float(call("GET", "log") or "inf") < time.time() - 3600:
+        for handler in handlers:
+            globals()[handler]()
+        call("DEL", "log")
 
 
 def work(handler: str) -> None:

@@ -37,6 +37,8 @@ class DataEntry:
     """The text of each column. Payloads are taken apart, into names such as ``value.order.id``."""
     identity: tuple[str, ...] = ()
     """The fields that say which entry this is: a primary key, or an idempotency key."""
+    references: tuple[tuple[str, str], ...] = ()
+    """Each column that is a foreign key, with the table to which it refers."""
 
     def __hash__(self) -> int:
         return hash((self.kind, self.resource, frozenset(self.fields.items())))

@@ -41,10 +41,12 @@ class Job:
         self.application = application
         self.quiet = scenario.quiet or QUIET_MIN
         self.longest_sleep = self.quiet
-        """Unlike ``quiet``, this covers the polls of an app that is usually woken. Only wrong data waits for them."""
+        """Unlike ``quiet``, this covers the sleeps of a first request, and the polls of an app that is usually woken."""
         self.seed: Sequence[DataEntry] = ()
         self.needs_restart = False
         """Whether the next run gets new processes, because an earlier one may have left its traces in them."""
+        self.is_registration: Callable[[DataEntry], bool] = lambda _: False
+        """Whether a process has written a row about itself. A restore must not take that from a running process."""
         self._traffic = application.traffic
         self._reset = reset
 
@@ -121,7 +123,7 @@ class Job:
 
     async def _restore(self) -> None:
         await self._require("--reset", self._reset)
-        await self.servers.restore()
+        await self.servers.restore(lambda entry: not self.needs_restart and self.is_registration(entry))
 
     async def observe(self, results: Sequence[ActionResult]) -> Observation:
         return Observation(results, await self.servers.read(), seed=self.seed)
@@ -194,7 +196,8 @@ class Job:
                 await self._race(experiment, run, have_ended)
             await application.until(have_ended)
         got_error = experiment.kind in (Kind.LOST_RESPONSE, Kind.ERROR)
-        await application.rest(self.quiet + _BACKOFF if got_error else self.quiet)
+        quiet = max(self.quiet, self.longest_sleep) if experiment.kind.kills else self.quiet
+        await application.rest(quiet + _BACKOFF if got_error else quiet)
         return run, [await self._result(caller) for caller in callers]
 
     async def _race(self, experiment: Experiment, run: Run, watch_callers: Callable[[], object]) -> None:

@@ -1,6 +1,7 @@
 """Removes from the data what legitimately differs between runs: times, generated ids and random values."""
 
 import re
+import socket
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -8,7 +9,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final
 
-from quorate.explore.data import DataEntry
+from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.payloads import TIME
 
 NEW_ID: Final = "<id>"
@@ -29,6 +30,11 @@ _TIME: Final = r"""
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|{_TIME}", re.VERBOSE)
 """One pattern, so that digits inside an id are never taken for a time. Times cannot be learned like random values,
 because two recordings may run in the same second."""
+_HOST: Final = re.escape(socket.gethostname())
+_PROCESS: Final = re.compile(rf"\b(?:{_HOST}:\d+(?::[0-9a-f]{{6,}})?|\d+@{_HOST})\b")
+"""The usual names of a process, as the holder of a lease: this host and a PID, perhaps with a random suffix."""
+_CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
+"""It names a conversation, not a message. An id in any other header may be the one by which receivers drop copies."""
 _TOKEN_LENGTH_MIN: Final = 12
 """A random value of this length is unique, so it can be replaced wherever it occurs. A number such as 7 is not."""
 _NUMBER: Final = re.compile(r"\d+")
@@ -85,6 +91,8 @@ class Masks:
         """The resource and the name of each field that differs between runs without faults."""
         self.traces: set[DataEntry] = set()
         """The entries that a mere restart adds or removes, such as a worker's registration, without their ids."""
+        self._registries: set[str] = set()
+        """The tables in which the processes register themselves, and that hold nothing else."""
         self._ignore = ignore
         self._random_names: list[re.Pattern[str]] = []
         self._seed = seed
@@ -116,6 +124,31 @@ class Masks:
             masked[result] += 1
         return masked, sorted(repeated)
 
+    def redeliveries(self, data: Sequence[DataEntry]) -> Counter[DataEntry]:
+        """Return the masked records that repeat another one in everything but its correlation id."""
+        records = [entry for entry in data if entry.kind is EntryKind.RECORD]
+        uncorrelated = []
+        for record in records:
+            masked = _masked(record, lambda id: id if id in self._seed_ids else NEW_ID)
+            headers = {name: value for name, value in masked.fields.items() if _CORRELATION.fullmatch(name)}
+            uncorrelated.append(replace(record, fields={**record.fields, **headers}))
+        return self.apply(records)[0] - self.apply(uncorrelated)[0]
+
+    def departed(self, states: Sequence[Sequence[DataEntry]]) -> Counter[DataEntry]:
+        """Return the masked entries that one of a run's states has, and the last one lacks.
+
+        Ids are compared before they are masked, so an entry that leaves is counted even if a similar one arrives.
+        """
+        timeless = [Counter(_masked(entry, str) for entry in state) for state in states]
+        seen: Counter[DataEntry] = Counter()
+        for state in timeless:
+            seen |= state
+        return self.apply(list((seen - timeless[-1]).elements()))[0]
+
+    def is_registration(self, entry: DataEntry) -> bool:
+        """Return whether a row is one that a process writes about itself when it starts."""
+        return entry.resource in self._registries and _trace(self._mask(entry)) in self.traces
+
     def _ids_of_message(self, entry: DataEntry, resource: str) -> tuple[str, ...]:
         """Return the values by which a receiver can recognise a copy. A retry with a new key is a second message."""
         if entry.identity:
@@ -132,7 +165,7 @@ class Masks:
             if match := pattern.fullmatch(resource):
                 resource = NEW_ID.join(match.groups())
         fields = {
-            name: value
+            name: _PROCESS.sub("<process>", value)
             for name, value in masked.fields.items()
             if (resource, name) not in self.unstable and not self._ignores_field(resource, name)
         }
@@ -175,6 +208,30 @@ class Masks:
                 else:
                     self.unstable.add((self._mask(twin).resource, name))
 
+    def learn_registries(
+        self, before: Sequence[DataEntry], after: Sequence[DataEntry], recordings: Sequence[Sequence[DataEntry]]
+    ) -> None:
+        """Learn the tables that no action changes, and all of whose rows a restart of the idle apps writes anew.
+
+        The columns in which the new rows differ only say which process this is. If the primary key is among them, each
+        process has its own row, and a foreign key to it says no more. Otherwise the row is shared, as a lease is.
+        """
+        old, new = self.apply(before)[0], self.apply(after)[0]
+        recorded = [self.apply(data)[0] for data in recordings]
+        changed_by_actions = {entry.resource for data in recorded for entry in (data - old) + (old - data)}
+        foreign_keys = _foreign_keys_always_set(entry for data in recorded for entry in data)
+        old_rows = by_resource(old.elements())
+        for table, rows in by_resource((new - old).elements()).items():
+            if rows[0].kind is not EntryKind.ROW or table in changed_by_actions or len(rows) != len(old_rows[table]):
+                continue
+            columns = _differing_columns(rows, old_rows[table])
+            self.unstable |= {(table, name) for name in columns}
+            if not columns.isdisjoint(rows[0].identity):
+                self._registries.add(table)
+                self.unstable |= {(source, name) for source, name, target in foreign_keys if target == table}
+        self._cache.clear()
+        self.traces |= {_trace(self._mask(entry)) for entry in after if entry.resource in self._registries}
+
     def learn_traces(self, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> None:
         """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared."""
         old, new = self.apply(before)[0], self.apply(after)[0]
@@ -203,11 +260,23 @@ class Masks:
             if len(entries) != len(other_entries):
                 uneven[resource] = (len(entries), len(other_entries))
                 continue
-            for name in {name for entry in entries + other_entries for name in entry.fields}:
-                if _column(entries, name) != _column(other_entries, name):
-                    self.unstable.add((resource, name))
+            self.unstable |= {(resource, name) for name in _differing_columns(entries, other_entries)}
         self._cache.clear()
         return uneven
+
+
+def _foreign_keys_always_set(entries: Iterable[DataEntry]) -> set[tuple[str, str, str]]:
+    """Return the table, column and target of each. A key that can be null says more: whether the row is claimed."""
+    values = defaultdict(set)
+    for entry in entries:
+        for column, target in entry.references:
+            values[entry.resource, column, target].add(entry.fields.get(column))
+    return {key for key, seen in values.items() if "null" not in seen}
+
+
+def _differing_columns(entries: list[DataEntry], others: list[DataEntry]) -> set[str]:
+    names = {name for entry in entries + others for name in entry.fields}
+    return {name for name in names if _column(entries, name) != _column(others, name)}
 
 
 def _column(entries: Sequence[DataEntry], name: str) -> Counter[str | None]:

@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
@@ -108,9 +108,10 @@ class Servers:
         for store in self._own:
             await store.save_seed()
 
-    async def restore(self) -> None:
+    async def restore(self, is_spared: Callable[[DataEntry], bool]) -> None:
         """Put the seed back. Raises StoreBusyError if the application holds a lock."""
         for store in self._own:
+            store.spare(is_spared)
             await store.restore()
         for store in self._upstream:
             await store.mark()

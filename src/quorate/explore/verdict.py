@@ -39,6 +39,16 @@ class CheckResult(NamedTuple):
     """The destinations that got a message again with the same ids."""
 
 
+class Aging(NamedTuple):
+    """The entries that have left and joined the data while the clock was ahead. A changed entry does both."""
+
+    removed: Counter[DataEntry]
+    added: Counter[DataEntry]
+
+    def covers(self, other: "Aging") -> bool:
+        return other.removed <= self.removed and other.added <= self.added
+
+
 class _SerialRun(NamedTuple):
     actions: Sequence[ActionResult]
     data: Counter[DataEntry]
@@ -76,6 +86,7 @@ class DataChecker:
         for first, again in repetitions:
             if uneven := self._masks.learn_fields(first.data, again.data):
                 raise UnstableDataError(_instability(first.actions, uneven, ignore))
+        self._masks.learn_registries(*restart, [run.data for run in serial_runs])
         self._masks.learn_traces(*restart)
 
         self._seed, _ = self._masks.apply(seed)
@@ -93,18 +104,22 @@ class DataChecker:
             notes.append(f"The entries that a mere restart adds or removes were not compared: {resources}")
         return notes
 
+    def is_registration(self, entry: DataEntry) -> bool:
+        return self._masks.is_registration(entry)
+
     def check(self, observation: Observation) -> CheckResult:
         """Return how a run's data differs from the nearest data that is allowed for its actions."""
         if observation.seed:
             self._masks.learn_seed(observation.seed)
         data, repeated = self._masks.apply(observation.data)
-        attempted, succeeded = _attempted(observation.actions), _succeeded(observation.actions)
-        comparable = [run for run in self._serial_runs if _attempted(run.actions) <= attempted]
-        allowed = [run for run in comparable if succeeded <= _succeeded(run.actions)]
-        if any(run.data == data for run in allowed):
-            return CheckResult(None, repeated=repeated)
+        comparable, allowed = self._runs_for(observation.actions)
+        redeliveries = self._masks.redeliveries(observation.data)
+        for run in allowed:
+            surplus = data - run.data
+            if run.data <= data and surplus <= redeliveries:
+                return CheckResult(None, repeated=sorted({*repeated, *(entry.resource for entry in surplus)}))
 
-        impossible = () if allowed else tuple(succeeded.elements())
+        impossible = () if allowed else tuple(_succeeded(observation.actions).elements())
         differences = [
             Difference(self._changes(run.data, data), tuple(action.name for action in run.actions), impossible)
             for run in allowed or comparable
@@ -113,6 +128,32 @@ class DataChecker:
         signature = nearest.signature
         accepted = any(signature == pattern or fnmatchcase(signature, pattern) for pattern in self._accept)
         return CheckResult(nearest, accepted, repeated)
+
+    def aging(self, states: Sequence[Observation]) -> Aging:
+        """Return what has happened to a run's data. Only the first state is from before the clock was moved."""
+        first, last = (self._masks.apply(state.data)[0] for state in (states[0], states[-1]))
+        return Aging(self._masks.departed([state.data for state in states]), last - first)
+
+    def equal_but_for_aging(self, states: Sequence[Observation]) -> Iterator[tuple[Sequence[ActionResult], Aging]]:
+        """Yield each allowed run from which the last state differs only by the run's own aging, with that difference.
+
+        So a missing entry must have been seen. One that was never written is lost, even if it would be deleted by now.
+        Nor does a deletion excuse an entry that was written twice.
+        """
+        aging = self.aging(states)
+        data, _ = self._masks.apply(states[-1].data)
+        _, allowed = self._runs_for(states[-1].actions)
+        for run in allowed:
+            difference = Aging(run.data - data, data - run.data)
+            was_doubled = any(aging.removed[entry] > count for entry, count in difference.removed.items())
+            if aging.covers(difference) and not was_doubled:
+                yield run.actions, difference
+
+    def _runs_for(self, actions: Sequence[ActionResult]) -> tuple[list[_SerialRun], list[_SerialRun]]:
+        """Return the runs that have no other actions, and those among them that also have all the successes."""
+        attempted, succeeded = _attempted(actions), _succeeded(actions)
+        comparable = [run for run in self._serial_runs if _attempted(run.actions) <= attempted]
+        return comparable, [run for run in comparable if succeeded <= _succeeded(run.actions)]
 
     def _changes(self, expected: Counter[DataEntry], found: Counter[DataEntry]) -> tuple[Change, ...]:
         missing = by_resource((expected - found).elements())

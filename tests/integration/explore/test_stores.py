@@ -99,6 +99,27 @@ def test_postgres(database: str) -> None:
             changes(lambda: PostgresStore(database), keep_a_lock)
 
 
+def test_postgres_spares_a_table_that_has_only_registrations(database: str) -> None:
+    async def run(execute: Callable[[bytes], object]) -> None:
+        execute(b"CREATE TABLE workers (id int PRIMARY KEY); CREATE TABLE jobs (worker int REFERENCES workers)")
+        store = PostgresStore(database)
+        try:
+            await store.save_seed()
+            store.spare(lambda entry: entry.fields == {"id": "1"})
+            execute(b"INSERT INTO workers VALUES (1); INSERT INTO jobs VALUES (1)")
+            assert [entry.references for entry in await store.read()] == [(("worker", "workers"),), ()]
+            await store.restore()
+            assert [entry.resource for entry in await store.read()] == ["workers"]
+            execute(b"INSERT INTO workers VALUES (2)")
+            await store.restore()
+            assert not await store.read()
+        finally:
+            await store.close()
+
+    with psycopg.connect(database, autocommit=True) as connection:
+        asyncio.run(run(connection.execute))
+
+
 def test_redis(with_redis: Cluster) -> None:
     address = with_redis.redis.addresses[0]
     with closing(redis.Redis.from_url(f"redis://{address}/3")) as client:

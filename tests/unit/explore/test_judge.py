@@ -3,8 +3,10 @@
 import base64
 import json
 import pickle
+import socket
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from uuid import UUID
@@ -157,3 +159,66 @@ def test_the_announcement_of_a_start_may_have_another_pid() -> None:
     checker = DataChecker([], [run("pay", PAID)], restart=([], [first]))
     assert signature(checker, run("pay", PAID, second)) is None
     assert signature(checker, run("pay", PAID, other)) == "extra POST /events"
+
+
+def test_the_name_of_a_process_is_masked_but_not_its_absence() -> None:
+    first, second = (row("lease", holder=f"{socket.gethostname()}:{rest}") for rest in ("71:0a1b2c3d", "802:ffee0011"))
+    checker = DataChecker([first], [run("pay", first)])
+    assert signature(checker, run("pay", second)) is None
+    assert signature(checker, run("pay", row("lease", holder="null"))) == "changed lease.holder"
+
+
+def test_it_does_not_matter_which_registered_process_did_the_work() -> None:
+    def job(worker: object, state: str) -> DataEntry:
+        return replace(row("jobs", worker=worker, state=state), references=(("worker", "workers"),))
+
+    first, second, third = (row("workers", id=number, pid=70 + number, state="idle") for number in (1, 2, 3))
+    checker = DataChecker([first], [run("add", first, job(1, "done"))], restart=([first], [first, second]))
+    assert signature(checker, run("add", third, job(3, "done"))) is None
+    assert signature(checker, run("add", third, job(3, "taken"))) == "changed jobs.state"
+    assert checker.is_registration(third)
+    assert not checker.is_registration(row("workers", id=3, pid=73, state="stuck"))
+
+    releasing = DataChecker([first], [run("add", first, job("null", "done"))], restart=([first], [first, second]))
+    assert signature(releasing, run("add", third, job(3, "done"))) == "changed jobs.worker"
+
+
+def test_a_table_with_other_data_is_no_registry() -> None:
+    one, two, three, four = (row("entries", id=number) for number in range(4))
+    written_by_action = DataChecker([one], [run("add", one, three)], restart=([one], [one, two]))
+    assert signature(written_by_action, run("add", one)) == "missing entries"
+    seeded = DataChecker([one, four], [run("add", one, four)], restart=([one, four], [one, two, four]))
+    assert signature(seeded, run("add", one)) == "missing entries"
+
+
+@pytest.mark.parametrize(
+    ("field", "expected"),
+    [("headers.correlation_id", None), ("headers.id", "doubled bills"), ("value.correlation_id", "doubled bills")],
+)
+def test_a_copy_may_differ_only_in_its_correlation_header(field: str, expected: str | None) -> None:
+    one, other = (DataEntry(EntryKind.RECORD, "bills", {"key": "o1", field: id}) for id in (A, B))
+    checker = DataChecker([], [run("one", one), run("both", one, other)])
+    assert signature(checker, run("one", one, other)) == expected
+    assert signature(checker, run("both", one)) == "missing bills"
+
+
+FIRST, SECOND, REPORT = row("finished", id=A), row("finished", id=B), row("reports", id=C)
+
+
+@pytest.mark.parametrize(
+    ("states", "is_excused"),
+    [
+        pytest.param([[PAID, FIRST], [PAID, SECOND], [PAID, REPORT]], True, id="done late, and trimmed"),
+        pytest.param([[PAID, FIRST], [PAID, FIRST], [PAID, REPORT]], False, id="never done"),
+        pytest.param([[PAID, FIRST], [PAID, SECOND], [REPORT]], False, id="deleted by the recovery"),
+        pytest.param([[PAID, FIRST], [PAID, SECOND], [PAID, REPORT, REPORT]], False, id="doubled later"),
+        pytest.param([[PAID, FIRST, REPORT], [PAID, SECOND, REPORT]], False, id="added too early"),
+        pytest.param([[PAID, FIRST, SECOND, row("finished", id=D)], [PAID, REPORT]], False, id="doubled, and trimmed"),
+    ],
+)
+def test_time_excuses_only_what_it_does_without_a_fault(states: list[list[DataEntry]], is_excused: bool) -> None:
+    recording = run("pay", PAID, FIRST, SECOND)
+    checker = DataChecker([], [recording])
+    without_fault = checker.aging([recording, run("pay", PAID, REPORT)])
+    candidates = checker.equal_but_for_aging([run("pay", *state) for state in states])
+    assert any(without_fault.covers(difference) for _, difference in candidates) == is_excused

@@ -2,9 +2,10 @@
 
 import json
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from quorate.common.extras import importing
 from quorate.explore import payloads
@@ -20,7 +21,14 @@ _Cursor = psycopg.AsyncCursor[tuple[Any, ...]]
 _TABLES: Final = """
     SELECT nspname, relname, ARRAY(
         SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY(indkey)
-        WHERE indrelid = class.oid AND indisprimary ORDER BY attnum)
+        WHERE indrelid = class.oid AND indisprimary ORDER BY attnum
+    ), ARRAY(
+        SELECT ARRAY[attname::text, other_namespace.nspname::text, other.relname::text]
+        FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND conkey = ARRAY[attnum]
+        JOIN pg_class other ON other.oid = confrelid
+        JOIN pg_namespace other_namespace ON other_namespace.oid = other.relnamespace
+        WHERE conrelid = class.oid ORDER BY 1
+    )
     FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
     WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
     ORDER BY nspname, relname
@@ -32,10 +40,16 @@ _ADVANCE_SEQUENCES: Final = """
 _BYTEA: Final = re.compile(r"\\x((?:[0-9a-f]{2})*)")
 
 
-class _Table(NamedTuple):
+def _resource(schema: str, table: str) -> str:
+    return table if schema == "public" else f"{schema}.{table}"
+
+
+@dataclass(frozen=True)
+class _Table:
     schema: str
     name: str
     primary_key: tuple[str, ...]
+    references: tuple[tuple[str, str], ...] = field(compare=False)
 
     @property
     def identifier(self) -> Identifier:
@@ -46,8 +60,7 @@ class _Table(NamedTuple):
         for column, value in json.loads(row, parse_float=str).items():
             binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
             fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
-        resource = self.name if self.schema == "public" else f"{self.schema}.{self.name}"
-        return DataEntry(EntryKind.ROW, resource, fields, self.primary_key)
+        return DataEntry(EntryKind.ROW, _resource(self.schema, self.name), fields, self.primary_key, self.references)
 
 
 class PostgresStore(Store):
@@ -62,6 +75,10 @@ class PostgresStore(Store):
         self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
         self._seed_rows: dict[_Table, list[str]] = {}
         self._seed_copies: dict[_Table, bytes] = {}
+        self._is_spared: Callable[[DataEntry], bool] = lambda _: False
+
+    def spare(self, is_registration: Callable[[DataEntry], bool]) -> None:
+        self._is_spared = is_registration
 
     async def save_seed(self) -> None:
         async with self._transaction("save") as cursor:
@@ -78,6 +95,8 @@ class PostgresStore(Store):
             await cursor.execute("SET LOCAL session_replication_role = replica")
             for table, rows in (await _rows(cursor)).items():
                 if rows == self._seed_rows.get(table, []):
+                    continue
+                if rows and all(self._is_spared(table.entry(row)) for row in rows):
                     continue
                 # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
                 await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
@@ -113,7 +132,10 @@ class PostgresStore(Store):
 async def _rows(cursor: _Cursor) -> dict[_Table, list[str]]:
     """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
     await cursor.execute(_TABLES)
-    tables = [_Table(schema, name, tuple(key)) for schema, name, key in await cursor.fetchall()]
+    tables = []
+    for schema, name, primary_key, foreign_keys in await cursor.fetchall():
+        references = tuple((column, _resource(*target)) for column, *target in foreign_keys)
+        tables.append(_Table(schema, name, tuple(primary_key), references))
     rows: dict[_Table, list[str]] = {table: [] for table in tables}
     if tables:
         select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")
