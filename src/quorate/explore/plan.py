@@ -60,7 +60,7 @@ class Step(NamedTuple):
     point: Point
     occurrence: int
     is_effect: bool
-    """Whether others can see it. Otherwise it only begins to guard against rivals, as FOR UPDATE does."""
+    """Whether others can see it. Otherwise it is only a point for races, as FOR UPDATE is."""
     is_poll: bool
     """Whether only the response tells it from the requests that find no work. It gets no fault before that."""
 
@@ -84,6 +84,12 @@ class Experiment(NamedTuple):
     def at_response(self) -> bool:
         """Whether the fault hits after the server has executed the request."""
         return self.step.is_poll or self.kind in (Kind.LOST_RESPONSE, Kind.KILL_AFTER)
+
+
+def without_final_reads(steps: Sequence[Step]) -> list[Step]:
+    """Leave out the read-only transactions that no effect follows, because no write depends on their rows."""
+    last_effect = max((index for index, step in enumerate(steps) if step.is_effect), default=-1)
+    return [step for index, step in enumerate(steps) if index <= last_effect or step.point.operation != "COMMIT"]
 
 
 def experiments(

@@ -36,7 +36,7 @@ class Request:
     ends_sessions: bool = False
     """Whether it ends these sessions."""
     race_point: bool = False
-    """Whether it begins to guard against rivals: a transaction's first write, FOR UPDATE, or WATCH."""
+    """Whether rivals may slip in before it: a transaction's first write or read-only COMMIT, FOR UPDATE, or WATCH."""
     blocking: bool = False
     """Whether the server may keep it until there is something to return, as with a long poll."""
     streams: bool = False

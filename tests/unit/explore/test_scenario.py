@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import UsageError
-from quorate.explore.plan import Kind, Point, Step, experiments
+from quorate.explore.plan import Kind, Point, Step, experiments, without_final_reads
 from quorate.explore.scenario import TEMPLATE, load
 
 VALID = {"services": "['redis']", "apps": "{web = 'serve $PORT'}", "actions": "{pay = 'true'}"}
@@ -58,3 +58,10 @@ def test_a_poll_gets_faults_only_at_its_response_and_a_guard_only_races() -> Non
     assert all(one.at_response for one in polls)
     guards = experiments({"go": [Step(point, 1, is_effect=False, is_poll=False)]}, ["go"], ["worker"])
     assert [(one.kind, one.rival) for one in guards] == [(Kind.RACE, "go"), (Kind.RACE, "")]
+
+
+def test_a_read_only_transaction_gets_races_only_before_an_effect() -> None:
+    read = Step(Point("web", "postgres", "COMMIT", ""), 1, is_effect=False, is_poll=False)
+    save = Step(Point("web", "postgres", "COMMIT", "owners"), 1, is_effect=True, is_poll=False)
+    assert without_final_reads([read, save, read._replace(occurrence=2)]) == [read, save]
+    assert without_final_reads([read]) == []

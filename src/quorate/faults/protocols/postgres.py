@@ -218,7 +218,9 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         committed: list[Statement] = []
         race_point = False
         for statement in statements:
-            race_point |= statement.locks or (in_block and statement.writes and not writes)
+            # A transaction that has only read may pass its rows on to a later one, as JPA's find and save do.
+            ends_reading = in_block and not writes and (statement.writes or statement.command == "COMMIT")
+            race_point |= statement.locks or ends_reading
             if statement.command == "BEGIN":
                 in_block = True
             elif statement.command in _ENDS:
