@@ -21,6 +21,11 @@ class Diagnosis(Enum):
         "Make the check and the write one atomic step: a unique constraint, a conditional UPDATE whose row count is "
         "checked, SET NX, or a lock that is taken before the check.",
     )
+    LOST_RACE = (
+        "the loser of a race fails, but changes data",
+        "Put the loser's writes into one transaction. Treat the conflict as a normal outcome: repeat the transaction, "
+        "or take the winner's result (ON CONFLICT DO NOTHING).",
+    )
     DUPLICATE = (
         "an effect happens twice",
         "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "
@@ -64,8 +69,9 @@ def diagnose(trial: Trial) -> Diagnosis:
     difference = trial.difference
     if difference is None:
         return Diagnosis.FAILED_CHECK
+    has_failed = not all(action.succeeded for action in trial.actions)
     if trial.race:
-        return _diagnose_race(difference)
+        return _diagnose_race(difference, has_failed=has_failed)
 
     kinds = {change.kind for change in difference.changes}
     # Rows that have only ids and times all look alike. Beside other new data, one more of them is no sign of a copy.
@@ -76,7 +82,6 @@ def diagnose(trial: Trial) -> Diagnosis:
     if all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in difference.changes):
         return Diagnosis.LOST_MESSAGE
     is_incomplete = bool(kinds & {ChangeKind.MISSING, ChangeKind.STALE})
-    has_failed = not all(action.succeeded for action in trial.actions)
     if has_failed and (is_incomplete or len(difference.serial) < len(trial.actions)):
         return Diagnosis.PARTIAL
     if is_incomplete:
@@ -84,6 +89,8 @@ def diagnose(trial: Trial) -> Diagnosis:
     return Diagnosis.WRONG_VALUE if ChangeKind.CHANGED in kinds else Diagnosis.LEFTOVER
 
 
-def _diagnose_race(difference: Difference) -> Diagnosis:
-    has_surplus = any(change.kind in (ChangeKind.DOUBLED, ChangeKind.EXTRA) for change in difference.changes)
-    return Diagnosis.CHECK_THEN_ACT if has_surplus or difference.impossible else Diagnosis.LOST_UPDATE
+def _diagnose_race(difference: Difference, *, has_failed: bool) -> Diagnosis:
+    kinds = {change.kind for change in difference.changes}
+    if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:
+        return Diagnosis.CHECK_THEN_ACT
+    return Diagnosis.LOST_RACE if has_failed and ChangeKind.STALE not in kinds else Diagnosis.LOST_UPDATE

@@ -105,6 +105,8 @@ class Result:
     findings: list[Finding] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     """Sentences about what was not tried or not compared."""
+    untried: int = 0
+    """The number of faults that the budget has left without a verdict."""
     error: str = ""
     """The reason why the search could not start or finish."""
     duration: float = 0.0
@@ -126,6 +128,12 @@ class Result:
             if any(same_cause(trial, known) for known in finding.trials):
                 return finding
         return None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every planned fault was reached, and was found to be either right or wrong."""
+        unsettled = (Verdict.NOT_REACHED, Verdict.UNCONFIRMED, Verdict.UNDECIDED)
+        return not self.error and not self.untried and not any(trial.verdict in unsettled for trial in self.trials)
 
     def having(self, verdict: Verdict) -> list[Trial]:
         return [trial for trial in self.trials if trial.verdict is verdict]
@@ -152,9 +160,10 @@ def same_cause(one: Trial, other: Trial) -> bool:
     share_damage = bool(_damage(one.difference) & _damage(other.difference))
     if one.race:
         # Either side of a race can be the one that is held, and a stale write undoes whatever its rival wrote.
-        same_write = one.point == other.point and bool(resources & other_resources)
+        both_undo = bool(_stale(one.difference) & _stale(other.difference))
+        same_write = one.point == other.point and (both_undo or share_damage)
         same_pair = sorted(names) == sorted(other_names)
-        if same_pair and same_process and _stale(one.difference) & _stale(other.difference):
+        if same_pair and same_process and both_undo:
             return True
         same_code = same_process and (same_action or same_pair)
         return not set(names).isdisjoint(other_names) and (same_symptom or same_write or (same_code and share_damage))

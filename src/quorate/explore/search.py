@@ -122,8 +122,12 @@ class Search:
             self.result.notes.append(f"The budget ended before {left} of {self._planned} faults were tried.")
         if postponed:
             self.result.notes.append(f"The budget left {len(postponed)} similar wrong outcomes unconfirmed.")
-        if len(self.result.having(Verdict.NOT_REACHED)) == len(self.result.trials):
-            self.result.error = "no fault was reached: the application did not repeat the writes that were recorded"
+        self.result.untried = self._planned - len(self.result.trials)
+        missed, tried = len(self.result.having(Verdict.NOT_REACHED)), len(self.result.trials)
+        if missed > tried / 2:
+            self.result.error = (
+                f"{missed} of {tried} faults were not reached: the apps did not repeat the writes that were recorded"
+            )
 
     def _report_progress(self) -> None:
         if time.monotonic() - self._reported_at > _PROGRESS_INTERVAL:

@@ -37,6 +37,7 @@ def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial
         (wrong(STALE), Diagnosis.LOST_WORK),
         (wrong(STALE, succeeded=False), Diagnosis.PARTIAL),
         (wrong(STALE, race=True), Diagnosis.LOST_UPDATE),
+        (wrong(replace(STALE, kind=ChangeKind.CHANGED), succeeded=False, race=True), Diagnosis.LOST_RACE),
         (wrong(DOUBLED, race=True), Diagnosis.CHECK_THEN_ACT),
     ],
 )
@@ -66,6 +67,8 @@ def test_a_finding_about_bookkeeping_hides_no_damage() -> None:
     assert result.add(wrong(LOGGED))
     assert result.add(wrong(counted))
     assert result.add(wrong(LOGGED, STALE))
+    assert result.add(wrong(counted, race=True))
+    assert result.add(wrong(STALE, race=True))
 
 
 def test_a_race_between_two_processes_is_one_cause_for_each_kind_of_damage() -> None:
@@ -106,16 +109,29 @@ def test_the_reports() -> None:
         result.add(trial)
     report = text.render(result)
     assert "stale row orders (id=1): paid is false, expected true" in report
-    assert report.endswith("shop: 1 finding from 2 faults in 0 s, 1 not reached")
+    assert report.endswith("shop: incomplete: 1 finding from 2 faults in 0 s, 1 not reached")
     assert report.replace("\n", "").isprintable()
     assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {"accept": ["stale orders.paid"]}
 
     (suite,) = ElementTree.fromstring(junit.render([result]))
-    assert [suite.get(name) for name in ("failures", "errors", "skipped")] == ["1", "0", "1"]
+    assert [suite.get(name) for name in ("failures", "errors", "skipped")] == ["1", "0", "2"]
 
     page = html.render([result]).encode()
     assert b'aria-label="web to postgres"' in page
     assert b"<script" not in page
+
+
+@pytest.mark.parametrize(
+    ("verdict", "untried", "errors"),
+    [(Verdict.PASSED, 5, 0), (Verdict.NOT_REACHED, 0, 0), (Verdict.UNCONFIRMED, 0, 0), (Verdict.UNDECIDED, 0, 1)],
+)
+def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untried: int, errors: int) -> None:
+    result = Result("shop", [Trial("refusal", "web: COMMIT", verdict)], untried=untried)
+    assert text.summary(result).startswith("shop: incomplete: 0 findings")
+    (suite,) = ElementTree.fromstring(junit.render([result]))
+    assert suite.find("testcase[@name='the search']/skipped") is not None
+    assert suite.get("errors") == str(errors)
+    assert "summary bad" in html.render([result])
 
 
 def test_an_error_is_never_a_clean_result() -> None:

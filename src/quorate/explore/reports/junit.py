@@ -27,6 +27,8 @@ def _suite(result: Result) -> Element:
     search = add_case("the search", 0)
     if result.error:
         SubElement(search, "error", message=result.error.partition("\n")[0]).text = result.error
+    elif not result.is_complete:
+        SubElement(search, "skipped", message=text.summary(result))
     for found in result.findings:
         case = add_case(str(found.trial), sum(trial.duration for trial in found.trials))
         SubElement(case, "failure", message=text.title(found)).text = text.finding(found)
@@ -34,7 +36,9 @@ def _suite(result: Result) -> Element:
         if trial.verdict is Verdict.WRONG:
             continue
         case = add_case(str(trial), trial.duration)
-        if trial.verdict in (Verdict.NOT_REACHED, Verdict.UNCONFIRMED, Verdict.UNDECIDED):
+        if trial.verdict is Verdict.UNDECIDED:
+            SubElement(case, "error", message=trial.verdict.value).text = trial.failure
+        elif trial.verdict in (Verdict.NOT_REACHED, Verdict.UNCONFIRMED):
             SubElement(case, "skipped", message=trial.verdict.value).text = trial.failure
 
     suite.set("tests", str(len(suite)))

@@ -177,14 +177,18 @@ def _explained(trials: Sequence[Trial]) -> list[str]:
 
 
 def summary(result: Result) -> str:
-    """Return the last line. After an error, it never reads as a clean result."""
+    """Return the last line. Only a complete search reads as a clean result."""
     reached = len(result.trials) - len(result.having(Verdict.NOT_REACHED))
     totals = f"{_count(len(result.findings), 'finding')} from {_count(reached, 'fault')} in {result.duration:.0f} s"
     for verdict in (Verdict.RAISED, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_REACHED):
         if trials := result.having(verdict):
             totals += f", {len(trials)} {verdict.value}"
-    if not result.error:
+    if result.untried:
+        totals += f", {result.untried} beyond the budget"
+    if result.is_complete:
         return f"{result.name}: {totals}"
+    if not result.error:
+        return f"{result.name}: incomplete: {totals}"
     progress = f"the search stopped after {totals}" if result.trials else "not searched"
     return f"{result.name}: {progress}: {result.error}"
 

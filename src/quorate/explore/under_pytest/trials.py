@@ -149,6 +149,7 @@ class PytestSearch:
                 else:
                     result.add(trial)
         if left := len(planned) - tried:
+            result.untried = left
             result.notes.append(f"The budget ended before {left} of {len(planned)} faults were tried.")
         if len(result.having(Verdict.NOT_REACHED)) == tried:
             raise _NoVerdictError("no fault was reached")
