@@ -5,6 +5,7 @@
 
 import difflib
 import math
+import os
 import re
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
@@ -40,6 +41,7 @@ schema = "python manage.py migrate"  # runs before the apps start
 # timeout = 120  # the seconds that a start or a command may take
 # ignore = ["audit_log", "jobs.attempts"]  # tables, columns and keys that are not compared
 # accept = []  # harmless differences; each finding prints its line
+# outside = ["*:9200"]  # other servers that the apps may use; their data is neither restored nor compared
 
 # The search starts, kills and restarts these. One that uses $PORT is a server: $WEB is the URL of `web`.
 [apps]
@@ -107,6 +109,7 @@ class Scenario:
     timeout: float
     ignore: Sequence[str]
     accept: Sequence[str]
+    outside: Sequence[str]
     env: Mapping[str, str]
     routes: Sequence[Route]
     fake: str
@@ -176,7 +179,7 @@ class _Table:
 
 _KEYS: Final = (
     *("services", "compose", "topics", "schema", "setup", "check", "retry", "races", "later", "quiet", "timeout"),
-    *("ignore", "accept", "apps", "actions", "env", "http"),
+    *("ignore", "accept", "outside", "apps", "actions", "env", "http"),
 )
 
 
@@ -220,6 +223,7 @@ def load(path: Path) -> Scenario:
         timeout=top.seconds("timeout") or 120.0,
         ignore=top.texts("ignore"),
         accept=top.texts("accept"),
+        outside=top.texts("outside"),
         env=_variables(top.table("env")),
         routes=[_route(http, key) for key in http.values if key != "fake"],
         fake=fake,
@@ -246,7 +250,17 @@ def _apps(top: _Table) -> list[App]:
     for app in apps:
         if app.is_server and app.variable in _TAKEN_VARIABLES:
             raise top.table("apps").error(app.name, f"a name that does not replace ${app.variable}", app.name)
+        if not app.is_server and _needs_url(top, app):
+            expected = f"a command with $PORT, such as PORT=$PORT …, because an action uses ${app.variable}"
+            raise top.table("apps").error(app.name, expected)
     return apps
+
+
+def _needs_url(top: _Table, app: App) -> bool:
+    """Return whether an action appends a path to the app's variable, which nothing else sets."""
+    is_set = app.variable in os.environ or app.variable in top.table("env").values
+    use = re.compile(rf"\$\{{?{app.variable}\}}?/")
+    return not is_set and any(map(use.search, _commands(top, "actions").values()))
 
 
 def _topics(top: _Table) -> dict[str, int]:

@@ -1,6 +1,7 @@
 """``quorate explore`` in real processes: a bug of each kind, bad input, and the clean-up."""
 
 import signal
+import socket
 import subprocess
 from pathlib import Path
 from xml.etree import ElementTree
@@ -27,6 +28,7 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_rest(tmp_path:
     assert "lost response at web: redis BRPOP jobs" in output
     assert "missing Redis key done" in output
     assert "The budget ended before 5 of 6 faults" in output
+    assert "5 beyond the budget" in output
     assert "did not move their clock" in output
 
 
@@ -72,6 +74,27 @@ def test_a_compose_files_database_needs_the_users_permission(tmp_path: Path) -> 
     assert "only a superuser can restore" in explore(scenario, 2)
     scenario.write_text(f"schema = 'exit 5'\n{scenario.read_text()}")
     assert "schema exited with status 5" in explore(scenario, 3, "--compose-allow=programs")
+
+
+@pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs procfs")
+@pytest.mark.parametrize("is_allowed", [False, pytest.param(True, marks=pytest.mark.soak)])
+def test_a_connection_to_the_users_own_server_needs_permission(tmp_path: Path, is_allowed: bool) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        port = own.getsockname()[1]
+        scenario = server(tmp_path, "mirror", SERIAL + (f"outside = ['*:{port}']" if is_allowed else ""))
+        output = explore(scenario, 0 if is_allowed else 3, "--jobs=1", MIRROR=str(port))
+    assert is_allowed or f"not searched: apps.web is connected to 127.0.0.1:{port}" in output
+
+
+def test_an_action_cannot_use_the_url_of_an_app_without_a_port(tmp_path: Path) -> None:
+    assert "apps.web: expected a command with $PORT" in explore(write(tmp_path, "npm start", "curl $WEB/pay"), 2)
+
+
+@pytest.mark.soak
+def test_a_search_that_misses_most_faults_has_no_verdict(tmp_path: Path) -> None:
+    until_the_first_fault = "test -e failed || @ ask || { touch failed; false; }"
+    scenario = write(tmp_path, "LISTEN=$PORT @ serve mark", until_the_first_fault)
+    assert "3 of 4 faults were not reached" in explore(scenario, 3, "--jobs=1")
 
 
 def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:

@@ -398,8 +398,8 @@ def cpu_count() -> int:
 def read_procfs(name: str) -> str:
     """Return a file of procfs(5), such as ``self/stat``, or "" if the system does not have it."""
     try:
-        with open(f"/proc/{name}", encoding="latin-1") as file:
-            return file.read()
+        with open(f"/proc/{name}", "rb", buffering=0) as file:
+            return file.readall().decode("latin-1")
     except OSError:
         return ""
 
@@ -543,15 +543,20 @@ def unlink_shared_memory(name: str) -> None:
         os.unlink(f"/dev/shm/{name}")
 
 
-def has_socket(pid: int, inode: int) -> bool:
-    """Return whether a process has a descriptor for the socket with this inode."""
-    folder, link = f"/proc/{pid}/fd", f"socket:[{inode}]"
+def socket_inodes(pid: int) -> Iterator[int]:
+    """Yield the inodes of a process's sockets, roughly the newest first."""
+    folder = f"/proc/{pid}/fd"
     with contextlib.suppress(OSError):
         for name in reversed(os.listdir(folder)):
             with contextlib.suppress(FileNotFoundError):
-                if os.readlink(f"{folder}/{name}") == link:
-                    return True
-    return False
+                kind, _, inode = os.readlink(f"{folder}/{name}").partition(":")
+                if kind == "socket":
+                    yield int(inode.strip("[]"))
+
+
+def has_socket(pid: int, inode: int) -> bool:
+    """Return whether a process has a descriptor for the socket with this inode."""
+    return inode in socket_inodes(pid)
 
 
 def kill_if(pid: int, condition: Callable[[], bool]) -> None:
