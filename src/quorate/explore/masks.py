@@ -232,10 +232,20 @@ class Masks:
         self._cache.clear()
         self.traces |= {_trace(self._mask(entry)) for entry in after if entry.resource in self._registries}
 
-    def learn_traces(self, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> None:
-        """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared."""
+    def learn_traces(
+        self, before: Sequence[DataEntry], after: Sequence[DataEntry], recordings: Sequence[Sequence[DataEntry]]
+    ) -> None:
+        """Learn what a restart of the idle apps changes. Other entries of the same resources are still compared.
+
+        So is whatever an action adds. A start that repeats the work of the set-up must not hide all work of that kind.
+        """
         old, new = self.apply(before)[0], self.apply(after)[0]
-        self.traces |= {_trace(entry) for entry in (old - new) + (new - old)}
+        traces = {_trace(entry) for entry in (old - new) + (new - old)}
+        idle = Counter(map(_trace, old.elements()))
+        for data in recordings:
+            recorded = Counter(map(_trace, self.apply(data)[0].elements()))
+            traces -= set(recorded - idle)
+        self.traces |= traces
 
     def learn_names(self, one: Sequence[DataEntry], other: Sequence[DataEntry]) -> None:
         """Learn the random part of names, such as ``session:V1StGXR8``, from two runs of the same actions."""

@@ -86,8 +86,9 @@ class DataChecker:
         for first, again in repetitions:
             if uneven := self._masks.learn_fields(first.data, again.data):
                 raise UnstableDataError(_instability(first.actions, uneven, ignore))
-        self._masks.learn_registries(*restart, [run.data for run in serial_runs])
-        self._masks.learn_traces(*restart)
+        recordings = [run.data for run in serial_runs]
+        self._masks.learn_registries(*restart, recordings)
+        self._masks.learn_traces(*restart, recordings)
 
         self._seed, _ = self._masks.apply(seed)
         self._serial_runs = [_SerialRun(run.actions, self._masks.apply(run.data)[0]) for run in serial_runs]
@@ -138,15 +139,17 @@ class DataChecker:
         """Yield each allowed run from which the last state differs only by the run's own aging, with that difference.
 
         So a missing entry must have been seen. One that was never written is lost, even if it would be deleted by now.
-        Nor does a deletion excuse an entry that was written twice.
+        Nor does a deletion excuse an entry that was written twice, even if the copy has another number or total.
         """
         aging = self.aging(states)
-        data, _ = self._masks.apply(states[-1].data)
+        first, data = (self._masks.apply(state.data)[0] for state in (states[0], states[-1]))
         _, allowed = self._runs_for(states[-1].actions)
         for run in allowed:
             difference = Aging(run.data - data, data - run.data)
             was_doubled = any(aging.removed[entry] > count for entry, count in difference.removed.items())
-            if aging.covers(difference) and not was_doubled:
+            surplus = _sizes(first) - _sizes(run.data)
+            had_surplus = any(entry.resource in surplus for entry in difference.removed)
+            if aging.covers(difference) and not was_doubled and not had_surplus:
                 yield run.actions, difference
 
     def _runs_for(self, actions: Sequence[ActionResult]) -> tuple[list[_SerialRun], list[_SerialRun]]:
@@ -175,6 +178,10 @@ class DataChecker:
         wrong_fields = set(differing_fields(entry, expected))
         originals = [original for original in self._seed if _same_identity(entry, original)]
         return any(wrong_fields.isdisjoint(differing_fields(entry, original)) for original in originals)
+
+
+def _sizes(data: Counter[DataEntry]) -> Counter[str]:
+    return Counter(entry.resource for entry in data.elements())
 
 
 def _attempted(actions: Sequence[ActionResult]) -> Counter[str]:

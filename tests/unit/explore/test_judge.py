@@ -161,6 +161,13 @@ def test_the_announcement_of_a_start_may_have_another_pid() -> None:
     assert signature(checker, run("pay", PAID, other)) == "extra POST /events"
 
 
+def test_what_an_action_writes_is_compared_even_if_a_restart_writes_the_like() -> None:
+    earlier, charge = (call("POST", "/charges", None, body) for body in (b"order=1", b"order=2"))
+    checker = DataChecker([], [run("pay", charge)], restart=([], [earlier]))
+    assert signature(checker, run("pay")) == "missing POST /charges"
+    assert signature(checker, run("pay", earlier, charge)) == "extra POST /charges"
+
+
 def test_the_name_of_a_process_is_masked_but_not_its_absence() -> None:
     first, second = (row("lease", holder=f"{socket.gethostname()}:{rest}") for rest in ("71:0a1b2c3d", "802:ffee0011"))
     checker = DataChecker([first], [run("pay", first)])
@@ -214,6 +221,7 @@ FIRST, SECOND, REPORT = row("finished", id=A), row("finished", id=B), row("repor
         pytest.param([[PAID, FIRST], [PAID, SECOND], [PAID, REPORT, REPORT]], False, id="doubled later"),
         pytest.param([[PAID, FIRST, REPORT], [PAID, SECOND, REPORT]], False, id="added too early"),
         pytest.param([[PAID, FIRST, SECOND, row("finished", id=D)], [PAID, REPORT]], False, id="doubled, and trimmed"),
+        pytest.param([[PAID, FIRST, SECOND, row("finished", id=3)], [PAID, REPORT]], False, id="extra, and trimmed"),
     ],
 )
 def test_time_excuses_only_what_it_does_without_a_fault(states: list[list[DataEntry]], is_excused: bool) -> None:
