@@ -85,6 +85,15 @@ def dawdle() -> None:
     mark()
 
 
+def back_off() -> None:
+    """Sleep only after an error, so that the search cannot measure it."""
+    try:
+        call("INCR", "total")
+    except ConnectionError:
+        time.sleep(3)
+        call("INCR", "total")
+
+
 def beat() -> None:
     """Send heartbeats, but only after an error, so that the search cannot learn them."""
     try:

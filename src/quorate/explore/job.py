@@ -41,7 +41,7 @@ class Job:
         self.application = application
         self.quiet = scenario.quiet or QUIET_MIN
         self.longest_sleep = self.quiet
-        """Unlike ``quiet``, this covers the sleeps of a first request, and the polls of an app that is usually woken."""
+        """Unlike ``quiet``, this covers a first request's sleeps, and the polls of an app that is usually woken."""
         self.seed: Sequence[DataEntry] = ()
         self.needs_restart = False
         """Whether the next run gets new processes, because an earlier one may have left its traces in them."""
@@ -196,9 +196,27 @@ class Job:
                 await self._race(experiment, run, have_ended)
             await application.until(have_ended)
         got_error = experiment.kind in (Kind.LOST_RESPONSE, Kind.ERROR)
+        if run.fired and got_error and callers[0].command.status == 0:
+            await self._until_reaction(experiment, run)
         quiet = max(self.quiet, self.longest_sleep) if experiment.kind.kills else self.quiet
         await application.rest(quiet + _BACKOFF if got_error else quiet)
         return run, [await self._result(caller) for caller in callers]
+
+    async def _until_reaction(self, experiment: Experiment, run: Run) -> None:
+        """Wait for a process that has been silent since its error, and has not passed it on to the caller.
+
+        It may yet repeat the write, and no recording shows how long it sleeps before that.
+        """
+        point, clock = experiment.step.point, self.application.clock
+        if self.scenario.quiet or point.operation == "OffsetCommit":
+            return
+
+        def has_reacted() -> bool:
+            latest = next(event for event in reversed(run.events) if event.sender == point.process)
+            return not latest.fault
+
+        limit = clock.now + TIMER_WAIT
+        await self.application.until(lambda: has_reacted() or clock.now > limit)
 
     async def _race(self, experiment: Experiment, run: Run, watch_callers: Callable[[], object]) -> None:
         point = experiment.step.point

@@ -67,6 +67,12 @@ def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_pat
     assert "The budget" not in output
 
 
+@pytest.mark.soak
+def test_a_retry_after_a_backoff_is_part_of_the_run(tmp_path: Path) -> None:
+    output = explore(worker(tmp_path, "back_off", "later = false\nraces = false"), 1, "--jobs=1")
+    assert "lost response at web: redis INCR total" in output
+
+
 def test_a_compose_files_database_needs_the_users_permission(tmp_path: Path) -> None:
     (tmp_path / "compose.yml").write_text("services: {db: {image: postgres, environment: [POSTGRES_PASSWORD=x]}}")
     scenario = write(tmp_path, "sleep 999", "false")
