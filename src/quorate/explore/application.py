@@ -15,10 +15,11 @@ from typing import Final
 
 from quorate.common.address import join_host_port
 from quorate.errors import UsageError
+from quorate.explore.bypasses import BypassDetector
 from quorate.explore.clock import Clock
 from quorate.explore.findings import ANY_APP
 from quorate.explore.processes import HOST, ApplicationError, AppProcess, Command, with_output
-from quorate.explore.rest import TICK, IdleClock
+from quorate.explore.rest import LONG_TICK, TICK, IdleClock
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.servers import Servers
 from quorate.explore.traffic import Tap, Traffic
@@ -27,6 +28,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.frameworks import framework_variables
 
 _DEATHS_MAX: Final = 5
+_LONG_SILENCE: Final = 0.5
 _START_SILENCE: Final = 5.0
 """The idle seconds after which a process counts as started, although it has not sent what was expected."""
 _RESPONSE_WAIT: Final = 10.0
@@ -62,6 +64,7 @@ class Application:
         self._ports = {app: next(ports) for app in scenario.apps if app.is_server}
         self._commands: list[Command] = []
         self._deaths_max = 0
+        self._bypasses: BypassDetector | None = BypassDetector(scenario.outside)
 
         urls = {app.variable: f"http://{HOST}:{port}" for app, port in self._ports.items()}
         urls["HTTP_URL"] = _url(self._proxy(Tap(self.traffic, ANY_APP, ANY_APP)), servers.http)
@@ -205,7 +208,9 @@ class Application:
     # ---- Waiting
 
     async def tick(self) -> None:
-        await asyncio.sleep(TICK)
+        is_starting = any(instance.is_starting for instance in self._running)
+        interval = LONG_TICK if is_starting or self.clock.now - self.traffic.active_at > _LONG_SILENCE else TICK
+        await asyncio.sleep(interval)
         if self._fake.kept and (status := self._fake.kept.poll()) is not None:
             raise UsageError(with_output(f"http.fake exited with status {status}", self._fake.output()))
         for instance in self._running:
@@ -216,8 +221,17 @@ class Application:
         processes = [self._fake, *(instance.process for instance in self._running)]
         roots = [process.kept.root for process in processes if process.kept]
         roots += [command.pid for command in self._commands]
-        self.clock.sample(roots + self._servers.pids, has_polled=self.traffic.has_polled)
+        self.clock.sample(roots + self._servers.pids, interval, has_polled=self.traffic.has_polled)
         self.traffic.has_polled = False
+        self._refuse_bypasses()
+
+    def _refuse_bypasses(self) -> None:
+        """Check the apps' connections until the first fault. By then, the recordings have run every action."""
+        if self.traffic.run.experiment:
+            self._bypasses = None
+        if self._bypasses:
+            kept = {name: one.process.kept for name, one in self.instances.items()}
+            self._bypasses.check({name: self.clock.tree(one.root) for name, one in kept.items() if one})
 
     async def until(self, condition: Callable[[], bool], problem: Callable[[], str] | None = None) -> None:
         """Wait for a condition. Raises ApplicationError after the scenario's timeout."""

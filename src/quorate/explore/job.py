@@ -88,7 +88,14 @@ class Job:
 
     async def _require(self, key: str, command: str) -> None:
         if failure := await self.application.execute(key, command):
-            raise ApplicationError(failure)
+            raise ApplicationError(self.with_apps(failure))
+
+    def with_apps(self, message: str) -> str:
+        """Append the output of the apps, which usually has the reason for a failure."""
+        for name, instance in self.application.instances.items():
+            if output := instance.process.output():
+                message += "\n" + with_output(f"apps.{name} was running", output)
+        return message
 
     def poll_interval(self, process: str) -> float:
         """Return the longest sleep between the polls of an idle process, or 0 if a server wakes it."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import product
+from itertools import chain, cycle, islice, product
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
@@ -10,7 +10,7 @@ from quorate.explore.data import DataEntry
 from quorate.explore.findings import ActionResult
 from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
 from quorate.explore.pool import share, together
-from quorate.explore.processes import ApplicationError, with_output
+from quorate.explore.processes import ApplicationError
 from quorate.explore.scenario import Scenario
 from quorate.explore.traffic import Run
 from quorate.explore.verdict import DataChecker, Observation
@@ -51,23 +51,32 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     Raises:
         QuorateError: An action or the check fails, the apps bypass the proxies, or the data differs between runs.
     """
-    singles: list[tuple[str, ...]] = [(name,) for name in scenario.actions]
-    recordings = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT))
+    # Every job records, so that no fault meets an application's first request, which fills its caches and pools.
+    singles = [(name,) for name in islice(cycle(scenario.actions), max(len(jobs), len(scenario.actions)))]
+    firsts = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT))
     _require_traffic(scenario, jobs)
-    quiet = scenario.quiet or _measured_quiet(jobs[0], recordings)
+    quiet = scenario.quiet or _measured_quiet(jobs[0], firsts)
     rivals = list(scenario.actions) if scenario.races else []
-    recordings += await share(jobs, [*product(rivals, repeat=2), *singles, ()], partial(_record, quiet=quiet))
-    for repetitions in await together(_repeat(job, recordings, quiet) for job in jobs):
-        recordings += repetitions
+    recordings = list(firsts)
+    others = iter([*product(rivals, repeat=2), ()])
+
+    async def go_on(job: Job) -> None:
+        # Two jobs can generate the same ids, so only a job's own repetition shows which values follow from an id.
+        for actions in chain((one.actions for one in firsts if one.job is job), others):
+            recordings.append(await _record(job, actions, quiet))
+
+    await together(go_on(job) for job in jobs)
     for job in jobs:
         job.longest_sleep = quiet
-        job.quiet = scenario.quiet or _measured_quiet(job, recordings, _WOKEN_WITHIN)
+        job.quiet = scenario.quiet or _measured_quiet(job, recordings[len(firsts) :], _WOKEN_WITHIN)
     restart = await _record_restart(jobs[0])
     checker = DataChecker(
         jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept, restart
     )
+    for job in jobs:
+        job.is_registration = checker.is_registration
 
-    steps = {name: _common_steps(name, recordings) for name in scenario.actions}
+    steps = {name: plan.without_final_reads(_common_steps(name, recordings)) for name in scenario.actions}
     if not any(steps.values()):
         raise ApplicationError(
             "no action made an app write anything, so there is nothing to give a fault to. Actions get no faults: "
@@ -92,28 +101,13 @@ async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording
     for name in actions:
         failure = await job.act(name, quiet)
         if failure and not results:
-            raise ApplicationError(
-                _with_apps(job, f"each action must succeed alone and without a fault, but {failure}")
-            )
+            raise ApplicationError(job.with_apps(f"each action must succeed alone and without a fault, but {failure}"))
         results.append(ActionResult(name, not failure))
     await job.application.rest(quiet)
     observation = await job.observe(results)
     if failure := await job.check():
         raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
     return Recording(actions, run, observation, job)
-
-
-async def _repeat(job: Job, recordings: Sequence[Recording], quiet: float) -> list[Recording]:
-    """Record each action again that a job has recorded first, unless it also made the second recording.
-
-    Two jobs can generate the same ids, so they do not show which values follow from an id, as a signature does.
-    """
-    repetitions = []
-    for name in job.scenario.actions:
-        first, second = (one for one in recordings if one.actions == (name,))
-        if first.job is job and second.job is not job:
-            repetitions.append(await _record(job, first.actions, quiet))
-    return repetitions
 
 
 async def _record_restart(job: Job) -> tuple[Sequence[DataEntry], Sequence[DataEntry]]:
@@ -123,14 +117,6 @@ async def _record_restart(job: Job) -> tuple[Sequence[DataEntry], Sequence[DataE
     await job.restart(0)
     await job.application.rest(job.quiet)
     return before, await job.servers.read()
-
-
-def _with_apps(job: Job, message: str) -> str:
-    """Append the output of the apps, which usually has the reason for a failure."""
-    for name, instance in job.application.instances.items():
-        if output := instance.process.output():
-            message += "\n" + with_output(f"apps.{name} was running", output)
-    return message
 
 
 def _require_traffic(scenario: Scenario, jobs: Sequence[Job]) -> None:
@@ -145,12 +131,12 @@ def _require_traffic(scenario: Scenario, jobs: Sequence[Job]) -> None:
                 f"no app sent a request to {service} through the search's proxy. Make the apps read "
                 f"${_VARIABLES[service]}, pass it on under [env], or remove {service} from services"
             )
-            raise ApplicationError(_with_apps(jobs[0], problem))
+            raise ApplicationError(jobs[0].with_apps(problem))
     for app in scenario.apps:
         if not app.is_server and not used[app.name]:
             variables = ", ".join(f"${_VARIABLES[service]}" for service in jobs[0].servers.addresses)
             problem = f"apps.{app.name} sent no request through the search's proxy, expected it to use {variables}"
-            raise ApplicationError(_with_apps(jobs[0], problem))
+            raise ApplicationError(jobs[0].with_apps(problem))
 
 
 def _measured_quiet(job: Job, recordings: Sequence[Recording], woken_within: float = 0.0) -> float:
@@ -164,7 +150,10 @@ def _measured_quiet(job: Job, recordings: Sequence[Recording], woken_within: flo
 
 
 def _common_steps(action: str, recordings: Sequence[Recording]) -> list[plan.Step]:
-    """Return the steps that two recordings of an action have. The others come from timers, or from a first use."""
-    first, second, *_ = (one.run.steps for one in recordings if one.actions == (action,))
-    repeated = {(step.point, step.occurrence) for step in second}
-    return [step for step in first if (step.point, step.occurrence) in repeated]
+    """Return the steps that one job's recordings of an action share. The others come from timers or a first use."""
+    first, *others = (one for one in recordings if one.actions == (action,))
+    second = next(one for one in others if one.job is first.job)
+    repeated = {(step.point, step.occurrence) for step in second.run.steps}
+    # Only the first recording waits for a consumer's timer.
+    repeated |= {(step.point, 1) for step in first.run.steps if step.point.operation == "OffsetCommit"}
+    return [step for step in first.run.steps if (step.point, step.occurrence) in repeated]

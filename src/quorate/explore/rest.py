@@ -8,29 +8,40 @@ procfs(5), all time is idle time.
 import os
 import time
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.runtime.process.syscalls import cpu_count, process_ids, read_procfs, thread_ids
 
 TICK: Final = 0.025
 """The seconds between two samples."""
-_STEP_MAX: Final = 2 * TICK
-"""A later sample counts no more than this, because the proxies were delayed with it."""
+LONG_TICK: Final = 0.1
+"""The same amid a long silence. A sample reads the state of every thread, which takes the apps' processor time."""
+_DELAY_MAX: Final = TICK
+"""A sample's delay counts no more than this, because the proxies were delayed with it."""
 _SLOWDOWN_MAX: Final = 5.0
 """The most by which load stretches a timeout. In a container, the load is that of the whole host."""
 _POLLING_RATE: Final = 0.1
 """The clock's speed while a busy application repeats an empty poll. A loop without a sleep is never idle."""
 
 
-def _status(name: str) -> tuple[str, int]:
-    """Return the state and the parent of a process or thread, or ("", 0) if it has ended."""
-    fields = read_procfs(f"{name}/stat").rpartition(")")[2].split(maxsplit=2)
-    return (fields[0], int(fields[1])) if fields else ("", 0)
+class _Status(NamedTuple):
+    can_run: bool
+    """Whether it is running, or is waiting for a processor or for the disk."""
+    parent: int
+    threads: int
+
+
+def _status(name: str) -> _Status:
+    """Return fields 3, 4 and 20 of proc_pid_stat(5) for a process or thread. One that has ended has no parent."""
+    fields = read_procfs(f"{name}/stat").rpartition(")")[2].split(maxsplit=18)
+    return _Status(fields[0] in "RD", int(fields[1]), int(fields[17])) if fields else _Status(False, 0, 0)
 
 
 def _can_run(pid: int) -> bool:
-    """Return whether a thread is running, or is waiting for a processor or for the disk."""
-    return any(_status(f"{pid}/task/{thread}")[0] in ("R", "D") for thread in thread_ids(pid))
+    main = _status(str(pid))
+    if main.can_run or main.threads <= 1:
+        return main.can_run
+    return any(_status(f"{pid}/task/{thread}").can_run for thread in thread_ids(pid) if thread != pid)
 
 
 class IdleClock:
@@ -50,10 +61,10 @@ class IdleClock:
         self._parents: dict[int, int] = {}
         self._children: dict[int, list[int]] = {}
 
-    def sample(self, roots: Iterable[int], *, has_polled: bool) -> None:
-        """Account for the time since the previous sample."""
+    def sample(self, roots: Iterable[int], interval: float, *, has_polled: bool) -> None:
+        """Account for the time since the previous sample, which was meant to be ``interval``."""
         previous, self._sampled_at = self._sampled_at, time.monotonic()
-        step = min(self._sampled_at - previous, _STEP_MAX)
+        step = min(self._sampled_at - previous, interval + _DELAY_MAX)
         slowdown = min(max(1.0, os.getloadavg()[0] / self._processors), _SLOWDOWN_MAX)
         self.fair_time += step / slowdown
 
@@ -64,7 +75,7 @@ class IdleClock:
             self._seen_idle.clear()
             self.now += step
         elif has_polled:
-            self.now += TICK * _POLLING_RATE
+            self.now += interval * _POLLING_RATE
 
     def tree(self, root: int) -> list[int]:
         """Return a process and its descendants, as of the latest sample."""
@@ -80,6 +91,6 @@ class IdleClock:
         known, self._parents, self._children = self._parents, {}, {}
         for pid in alive:
             # A process gets another parent only when its own ends.
-            parent = known[pid] if known.get(pid) in alive else _status(str(pid))[1]
+            parent = known[pid] if known.get(pid) in alive else _status(str(pid)).parent
             self._parents[pid] = parent
             self._children.setdefault(parent, []).append(pid)

@@ -42,13 +42,14 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_rest(tmp_path:
             "status 4 at its start, but must keep running. Its output:\n    no module",
         ),
         ("@ work mark", "true", "schema = 'exit 5'", "schema exited with status 5"),
+        ("echo no table; @ work mark", "true", "setup = 'false'", "web was running. Its output:\n    no table"),
         ("@ work mark", "exit 6", "", "actions.go exited with status 6"),
         ("@ work mark", "true", "check = 'false'", "without any fault, check exited with status 1"),
         ("@ work mark", "@ mark", "", "no action made an app write"),
         ("LISTEN=$PORT @ serve mark", "true", "", "no app sent a request to redis"),
         ("LISTEN=$PORT @ serve grow", "@ ask", "", "members"),
     ],
-    ids=["start", "schema", "action", "check", "no-write", "bypass", "unstable"],
+    ids=["start", "schema", "setup", "action", "check", "no-write", "bypass", "unstable"],
 )
 def test_bad_input_is_never_a_clean_result(tmp_path: Path, app: str, action: str, keys: str, message: str) -> None:
     assert message in explore(write(tmp_path, app, action, SERIAL + keys), 3, "--jobs=1")
