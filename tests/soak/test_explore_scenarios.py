@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
-from tests.support.scenarios import SERIAL, explore, server, worker, write
+from tests.support.scenarios import SERIAL, explore, server, worker
 
 from quorate.explore import clock
 
@@ -67,14 +67,6 @@ def test_a_sleep_amid_the_work_is_measured(tmp_path: Path) -> None:
 
 def test_a_script_gets_faults_whether_it_is_sent_as_text_or_as_hash(tmp_path: Path) -> None:
     assert "is 2, expected 1" in explore(server(tmp_path, "cached"), 1, "--jobs=1", "--budget=0.001s")
-
-
-@pytest.mark.skipif(not clock.find_library(), reason="needs libfaketime: scripts/deps/install compat")
-@pytest.mark.parametrize(("recovery", "expected"), [("mark", "1 passed after recovery"), ("", "FINDING")])
-def test_data_that_time_deletes_is_not_lost(tmp_path: Path, recovery: str, expected: str) -> None:
-    app = f"@ sweep {recovery}; LISTEN=$PORT @ serve log_and_mark"
-    scenario = write(tmp_path, app, "@ ask || true", "quiet = 0.2\nraces = false")
-    assert expected in explore(scenario, 0 if recovery else 1, "--jobs=1", "--budget=0.001s")
 
 
 DROPPING_CONSUMER = """

@@ -121,19 +121,6 @@ def sign() -> None:
     call("SET", "signature", os.environ["SIGNATURE"])
 
 
-def log_and_mark() -> None:
-    call("SET", "log", str(time.time()))
-    mark()
-
-
-def sweep(*handlers: str) -> None:
-    """Delete a log that is an hour old, after running the handlers that finish its work."""
-    if float(call("GET", "log") or "inf") < time.time() - 3600:
-        for handler in handlers:
-            globals()[handler]()
-        call("DEL", "log")
-
-
 def work(handler: str) -> None:
     while True:
         if call("BRPOP", "jobs", "0.3"):

@@ -134,17 +134,6 @@ class Masks:
             uncorrelated.append(replace(record, fields={**record.fields, **headers}))
         return self.apply(records)[0] - self.apply(uncorrelated)[0]
 
-    def departed(self, states: Sequence[Sequence[DataEntry]]) -> Counter[DataEntry]:
-        """Return the masked entries that one of a run's states has, and the last one lacks.
-
-        Ids are compared before they are masked, so an entry that leaves is counted even if a similar one arrives.
-        """
-        timeless = [Counter(_masked(entry, str) for entry in state) for state in states]
-        seen: Counter[DataEntry] = Counter()
-        for state in timeless:
-            seen |= state
-        return self.apply(list((seen - timeless[-1]).elements()))[0]
-
     def is_registration(self, entry: DataEntry) -> bool:
         """Return whether a row is one that a process writes about itself when it starts."""
         return entry.resource in self._registries and _trace(self._mask(entry)) in self.traces

@@ -1,7 +1,7 @@
 """Turns an experiment into a verdict. No run is wrong before recovery has had its chance, and a replay agrees."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -11,7 +11,7 @@ from quorate.explore.job import TIMER_WAIT, Job
 from quorate.explore.plan import Experiment, Kind
 from quorate.explore.processes import ApplicationError
 from quorate.explore.stores.store import StoreBusyError
-from quorate.explore.verdict import Aging, DataChecker, Observation
+from quorate.explore.verdict import DataChecker
 
 _LATER: Final = 2 * 3600
 _SHIFTS: Final = (_LATER, 2 * _LATER)
@@ -35,8 +35,6 @@ class Examiner:
     """Whether a confirmed finding has the same cause as a wrong outcome, which then needs no replay."""
     _confirmed: list[Trial] = field(default_factory=list)
     """The confirmed wrong outcomes, as they were before any recovery."""
-    _agings: dict[tuple[str, ...], Aging] = field(default_factory=dict)
-    """The effect of the later clock on the data of these actions without a fault, recorded only when needed."""
 
     async def examine(self, job: Job, experiment: Experiment, *, may_postpone: bool) -> Trial | None:
         """Return the verdict, or None to postpone the restarts for an outcome that resembles a confirmed one."""
@@ -63,24 +61,20 @@ class Examiner:
         return first
 
     async def _confirm(self, job: Job, experiment: Experiment, first: Trial) -> Trial:
-        trial, states = await self._recovered(job, first)
-        if trial.verdict is not Verdict.WRONG:
+        trial = await self._recovered(job, first)
+        if trial.verdict is not Verdict.WRONG or self.is_explained(trial):
             return trial
-        if self.is_explained(trial):
-            return await self._excused_by_aging(job, trial, states) or trial
 
         # This would be a new finding, which is worth a long wait, and a replay on new processes.
         wait = _RECOVERY_WAIT if job.scenario.quiet else TIMER_WAIT
         await job.linger(wait)
         if (late := await self._checked(job, first, Verdict.RECOVERED)).verdict is not Verdict.WRONG:
             return late
-        if excused := await self._excused_by_aging(job, trial, states):
-            return excused
         job.needs_restart = True
         again = await self._attempt(job, experiment, wait)
         job.needs_restart = True
         if again.verdict is Verdict.WRONG and _symptom(again) != _symptom(first):
-            again, _ = await self._recovered(job, again)
+            again = await self._recovered(job, again)
         return trial if again.verdict is Verdict.WRONG else replace(trial, verdict=Verdict.UNCONFIRMED)
 
     def _blank(self, experiment: Experiment) -> Trial:
@@ -120,50 +114,21 @@ class Examiner:
             verdict = Verdict.WRONG if difference else if_right
         return replace(trial, verdict=verdict, difference=difference, failure=failure, repeated=checked.repeated)
 
-    async def _recovered(self, job: Job, trial: Trial) -> tuple[Trial, list[Observation]]:
-        """Restart the apps, first now and then later, until the data is right. Also return each wrong state."""
+    async def _recovered(self, job: Job, trial: Trial) -> Trial:
+        """Restart the apps, first now and then later, until the data is right."""
         await job.let_consumers_commit()
         outcomes = []
-        states: list[Observation] = []
         for shift in (0, *_SHIFTS) if self.clock else (0,):
-            await self._restart(job, shift)
+            job.application.set_clock(self.clock if shift else None, shift)
+            await job.restart(_LATER if shift else 0)
+            await job.linger(max(job.longest_sleep, _RECOVERY_WAIT))
             outcome = await self._checked(job, trial, Verdict.RECOVERED)
             if outcome.verdict is not Verdict.WRONG:
-                return outcome, states
+                return outcome
             outcomes.append(outcome)
-            states.append(await job.observe(trial.actions))
         # A later clock also starts work that has nothing to do with the fault, so the smallest difference is shown.
         clearest = min(reversed(outcomes), key=lambda one: len(one.difference.changes) if one.difference else 0)
-        return replace(clearest, recovery=self._chances(job)), states
-
-    async def _restart(self, job: Job, shift: int) -> None:
-        job.application.set_clock(self.clock if shift else None, shift)
-        await job.restart(_LATER if shift else 0)
-        await job.linger(max(job.longest_sleep, _RECOVERY_WAIT))
-
-    async def _excused_by_aging(self, job: Job, trial: Trial, states: Sequence[Observation]) -> Trial | None:
-        """Return a passed trial if the later clock makes the same difference without a fault. This ends the run."""
-        candidates = list(self.checker.equal_but_for_aging(states)) if self.clock else []
-        if not candidates or await job.check():
-            return None
-        for serial, difference in candidates:
-            names = tuple(action.name for action in serial)
-            if names not in self._agings:
-                self._agings[names] = await self._record_aging(job, names)
-            if self._agings[names].covers(difference):
-                return replace(trial, verdict=Verdict.RECOVERED, difference=None, failure="")
-        return None
-
-    async def _record_aging(self, job: Job, actions: Sequence[str]) -> Aging:
-        await job.begin()
-        results = [ActionResult(name, not await job.act(name, job.longest_sleep)) for name in actions]
-        # Whatever a kill brings back or repeats must not pass for the work of time.
-        await job.let_consumers_commit()
-        states = []
-        for shift in (0, *_SHIFTS):
-            await self._restart(job, shift)
-            states.append(await job.observe(results))
-        return self.checker.aging(states)
+        return replace(clearest, recovery=self._chances(job))
 
     def _chances(self, job: Job) -> str:
         if self.clock:

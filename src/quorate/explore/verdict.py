@@ -39,16 +39,6 @@ class CheckResult(NamedTuple):
     """The destinations that got a message again with the same ids."""
 
 
-class Aging(NamedTuple):
-    """The entries that have left and joined the data while the clock was ahead. A changed entry does both."""
-
-    removed: Counter[DataEntry]
-    added: Counter[DataEntry]
-
-    def covers(self, other: "Aging") -> bool:
-        return other.removed <= self.removed and other.added <= self.added
-
-
 class _SerialRun(NamedTuple):
     actions: Sequence[ActionResult]
     data: Counter[DataEntry]
@@ -129,28 +119,6 @@ class DataChecker:
         signature = nearest.signature
         accepted = any(signature == pattern or fnmatchcase(signature, pattern) for pattern in self._accept)
         return CheckResult(nearest, accepted, repeated)
-
-    def aging(self, states: Sequence[Observation]) -> Aging:
-        """Return what has happened to a run's data. Only the first state is from before the clock was moved."""
-        first, last = (self._masks.apply(state.data)[0] for state in (states[0], states[-1]))
-        return Aging(self._masks.departed([state.data for state in states]), last - first)
-
-    def equal_but_for_aging(self, states: Sequence[Observation]) -> Iterator[tuple[Sequence[ActionResult], Aging]]:
-        """Yield each allowed run from which the last state differs only by the run's own aging, with that difference.
-
-        So a missing entry must have been seen. One that was never written is lost, even if it would be deleted by now.
-        Nor does a deletion excuse an entry that was written twice, even if the copy has another number or total.
-        """
-        aging = self.aging(states)
-        first, data = (self._masks.apply(state.data)[0] for state in (states[0], states[-1]))
-        _, allowed = self._runs_for(states[-1].actions)
-        for run in allowed:
-            difference = Aging(run.data - data, data - run.data)
-            was_doubled = any(aging.removed[entry] > count for entry, count in difference.removed.items())
-            surplus = _sizes(first) - _sizes(run.data)
-            had_surplus = any(entry.resource in surplus for entry in difference.removed)
-            if aging.covers(difference) and not was_doubled and not had_surplus:
-                yield run.actions, difference
 
     def _runs_for(self, actions: Sequence[ActionResult]) -> tuple[list[_SerialRun], list[_SerialRun]]:
         """Return the runs that have no other actions, and those among them that also have all the successes."""

@@ -207,26 +207,3 @@ def test_a_copy_may_differ_only_in_its_correlation_header(field: str, expected: 
     checker = DataChecker([], [run("one", one), run("both", one, other)])
     assert signature(checker, run("one", one, other)) == expected
     assert signature(checker, run("both", one)) == "missing bills"
-
-
-FIRST, SECOND, REPORT = row("finished", id=A), row("finished", id=B), row("reports", id=C)
-
-
-@pytest.mark.parametrize(
-    ("states", "is_excused"),
-    [
-        pytest.param([[PAID, FIRST], [PAID, SECOND], [PAID, REPORT]], True, id="done late, and trimmed"),
-        pytest.param([[PAID, FIRST], [PAID, FIRST], [PAID, REPORT]], False, id="never done"),
-        pytest.param([[PAID, FIRST], [PAID, SECOND], [REPORT]], False, id="deleted by the recovery"),
-        pytest.param([[PAID, FIRST], [PAID, SECOND], [PAID, REPORT, REPORT]], False, id="doubled later"),
-        pytest.param([[PAID, FIRST, REPORT], [PAID, SECOND, REPORT]], False, id="added too early"),
-        pytest.param([[PAID, FIRST, SECOND, row("finished", id=D)], [PAID, REPORT]], False, id="doubled, and trimmed"),
-        pytest.param([[PAID, FIRST, SECOND, row("finished", id=3)], [PAID, REPORT]], False, id="extra, and trimmed"),
-    ],
-)
-def test_time_excuses_only_what_it_does_without_a_fault(states: list[list[DataEntry]], is_excused: bool) -> None:
-    recording = run("pay", PAID, FIRST, SECOND)
-    checker = DataChecker([], [recording])
-    without_fault = checker.aging([recording, run("pay", PAID, REPORT)])
-    candidates = checker.equal_but_for_aging([run("pay", *state) for state in states])
-    assert any(without_fault.covers(difference) for _, difference in candidates) == is_excused
