@@ -60,8 +60,9 @@ def test_a_check_judges_ignored_data_after_the_setup(tmp_path: Path) -> None:
     assert "count is not 8" in explore(server(tmp_path, "count", SERIAL + keys), 1, "--jobs=1", "--budget=0.001s")
 
 
-def test_a_sleep_amid_the_work_is_measured(tmp_path: Path) -> None:
-    output = explore(worker(tmp_path, "dawdle", "later = false\nraces = false"), 1, "--jobs=1", "--budget=0.001s")
+@pytest.mark.parametrize("handler", ["dawdle", "stall"])
+def test_a_sleep_amid_the_work_is_measured(tmp_path: Path, handler: str) -> None:
+    output = explore(worker(tmp_path, handler, "later = false\nraces = false"), 1, "--jobs=1", "--budget=0.001s")
     assert "missing Redis key done" in output
 
 

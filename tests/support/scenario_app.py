@@ -85,6 +85,13 @@ def dawdle() -> None:
     mark()
 
 
+def stall() -> None:
+    """Sleep only in the second run, so that the first recording does not show it."""
+    os.environ["RUNS"] = os.environ.get("RUNS", "") + "x"
+    time.sleep(2 if os.environ["RUNS"] == "xx" else 0)
+    mark()
+
+
 def back_off() -> None:
     """Sleep only after an error, so that the search cannot measure it."""
     try:

@@ -205,7 +205,7 @@ class Job:
         got_error = experiment.kind in (Kind.LOST_RESPONSE, Kind.ERROR)
         if run.fired and got_error and callers[0].command.status == 0:
             await self._until_reaction(experiment, run)
-        quiet = max(self.quiet, self.longest_sleep) if experiment.kind.kills else self.quiet
+        quiet = self.longest_sleep if experiment.kind.kills else self.quiet
         await application.rest(quiet + _BACKOFF if got_error else quiet)
         return run, [await self._result(caller) for caller in callers]
 

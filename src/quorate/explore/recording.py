@@ -1,6 +1,6 @@
 """The runs without a fault. They show which data is allowed, where faults can hit, and how long the apps sleep."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import chain, cycle, islice, product
 from typing import Final, NamedTuple
@@ -53,21 +53,22 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     """
     # Every job records, so that no fault meets an application's first request, which fills its caches and pools.
     singles = [(name,) for name in islice(cycle(scenario.actions), max(len(jobs), len(scenario.actions)))]
-    firsts = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT))
+    firsts = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT, expected={}))
     _require_traffic(scenario, jobs)
     quiet = scenario.quiet or _measured_quiet(jobs[0], firsts)
     rivals = list(scenario.actions) if scenario.races else []
+    expected = {} if scenario.quiet else {one.actions[0]: _effects(one.run.steps) for one in firsts}
     recordings = list(firsts)
     others = iter([*product(rivals, repeat=2), ()])
 
     async def go_on(job: Job) -> None:
         # Two jobs can generate the same ids, so only a job's own repetition shows which values follow from an id.
         for actions in chain((one.actions for one in firsts if one.job is job), others):
-            recordings.append(await _record(job, actions, quiet))
+            recordings.append(await _record(job, actions, quiet, expected))
 
     await together(go_on(job) for job in jobs)
     for job in jobs:
-        job.longest_sleep = quiet
+        job.longest_sleep = scenario.quiet or _measured_quiet(job, recordings)
         job.quiet = scenario.quiet or _measured_quiet(job, recordings[len(firsts) :], _WOKEN_WITHIN)
     restart = await _record_restart(jobs[0])
     checker = DataChecker(
@@ -95,11 +96,19 @@ async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
     return Baseline(checker, plan.experiments(steps, rivals, workers), [*notes, *checker.notes])
 
 
-async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording:
+async def _record(
+    job: Job, actions: tuple[str, ...], quiet: float, expected: Mapping[str, set[plan.Point]]
+) -> Recording:
+    """Run actions one after another. ``expected`` has the effects that each had alone, where that is known."""
     run = await job.begin()
     results: list[ActionResult] = []
     for name in actions:
+        start = len(run.steps)
         failure = await job.act(name, quiet)
+        effects = _effects(run.steps[start:])
+        had_nothing_to_do = results and not effects
+        if not had_nothing_to_do and not effects.issuperset(expected.get(name, ())):
+            await job.linger(TIMER_WAIT)  # An app may sleep longer than it did at first.
         if failure and not results:
             raise ApplicationError(job.with_apps(f"each action must succeed alone and without a fault, but {failure}"))
         results.append(ActionResult(name, not failure))
@@ -108,6 +117,10 @@ async def _record(job: Job, actions: tuple[str, ...], quiet: float) -> Recording
     if failure := await job.check():
         raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
     return Recording(actions, run, observation, job)
+
+
+def _effects(steps: Sequence[plan.Step]) -> set[plan.Point]:
+    return {step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit"}
 
 
 async def _record_restart(job: Job) -> tuple[Sequence[DataEntry], Sequence[DataEntry]]:
