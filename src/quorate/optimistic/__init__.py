@@ -1,21 +1,39 @@
-"""Retries for optimistic locking: one decorator for Quorate's store, ZooKeeper, SQLAlchemy, PostgreSQL and MariaDB.
+"""Optimistic locking on the clients that a program already has. See docs/guides/optimistic.md.
 
 Example::
 
-    from quorate.optimistic import retry
+    from quorate import optimistic
 
-    @retry(deadline=5)
-    def transfer():
-        with Session(engine) as session, session.begin():
-            ...
+    apples = optimistic.Row(connection, "stock", {"item": "apples"})
+    optimistic.update(apples, lambda row: {"units": row["units"] - 1})
 
+``core``
+    ``read`` and ``update``, and the base class of the resources, each of which has a module.
 ``conflicts``
     Recognizes the exceptions that mean a conflict with a concurrent transaction.
 ``retry``
     The decorator, with its backoff, deadline and counters.
+
+A resource imports its client's library only when it is used.
 """
 
 from quorate.optimistic.conflicts import is_conflict
+from quorate.optimistic.core import Versioned, aread, aupdate, read, update
+from quorate.optimistic.errors import MissingValueError, OutcomeUnknownError, VersionMismatchError
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
 
-__all__ = ["Metrics", "RetriesExhaustedError", "Retry", "is_conflict", "retry"]
+__all__ = [
+    "Metrics",
+    "MissingValueError",
+    "OutcomeUnknownError",
+    "RetriesExhaustedError",
+    "Retry",
+    "VersionMismatchError",
+    "Versioned",
+    "aread",
+    "aupdate",
+    "is_conflict",
+    "read",
+    "retry",
+    "update",
+]
