@@ -18,18 +18,26 @@ A resource imports its client's library only when it is used.
 """
 
 from quorate.optimistic.conflicts import is_conflict
+from quorate.optimistic.consul_key import ConsulKey
 from quorate.optimistic.core import Versioned, aread, aupdate, read, update
 from quorate.optimistic.errors import MissingValueError, OutcomeUnknownError, VersionMismatchError
+from quorate.optimistic.kv_key import KvKey
+from quorate.optimistic.redis_key import RedisKey
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
+from quorate.optimistic.znode import Znode
 
 __all__ = [
+    "ConsulKey",
+    "KvKey",
     "Metrics",
     "MissingValueError",
     "OutcomeUnknownError",
+    "RedisKey",
     "RetriesExhaustedError",
     "Retry",
     "VersionMismatchError",
     "Versioned",
+    "Znode",
     "aread",
     "aupdate",
     "is_conflict",

@@ -1,0 +1,122 @@
+"""A key of Consul.
+
+The write is a transaction with one ``cas`` operation, because ``PUT /v1/kv`` does not return the new index.
+
+HTTP defines PUT as idempotent, so aiohttp repeats it after a lost response, and so does urllib3 with a ``Retry``. The
+repetition would take the first request for a rival. The request therefore has a body that can be sent only once.
+"""
+
+import base64
+import inspect
+import json
+from collections.abc import AsyncIterator, Iterator
+from http import HTTPStatus
+from typing import Any
+
+from quorate.errors import QuorateError
+from quorate.optimistic.core import Steps
+from quorate.optimistic.keys import Entry, Key
+
+_REJECTIONS = frozenset(
+    (
+        HTTPStatus.UNAUTHORIZED,
+        HTTPStatus.FORBIDDEN,
+        HTTPStatus.CONFLICT,
+        HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
+        HTTPStatus.TOO_MANY_REQUESTS,
+    )
+)
+"""The statuses after which a write has certainly had no effect. A repetition with an empty body may get 400."""
+_STALE = "index is stale"
+"""A failed comparison and a denied operation have the same status, and Consul has no error codes."""
+
+
+class _Body:
+    """A request body that can be taken once."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.sent = False
+
+    def _take(self) -> bytes:
+        if self.sent:
+            raise QuorateError("the request failed, and the HTTP client tried to repeat it")
+        self.sent = True
+        return self._data
+
+
+class _RequestsBody(_Body):
+    def __len__(self) -> int:
+        return len(self._data)
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield self._take()
+
+
+class _AiohttpBody(_Body):
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        yield self._take()
+
+
+class ConsulKey(Key):
+    """The value of a Consul key, as bytes. Its version is the ``ModifyIndex``. A write keeps its flags and its lock.
+
+    Args:
+        client: A ``consul.Consul`` or ``consul.aio.Consul`` of py-consul. Its token and datacenter apply.
+        key: The key.
+        default: The value that the change gets if the key is missing. The key is then created.
+    """
+
+    _kind = "the Consul key"
+    _value_types = (bytes, str)
+
+    def __init__(self, client: Any, key: str, *, default: bytes | None = None) -> None:
+        is_async = inspect.iscoroutinefunction(getattr(client.http, "_request", None))
+        super().__init__(client, key, default, is_async=is_async)
+        # A stale read could contradict a version that the caller has seen.
+        self._consistency = "default" if client.consistency == "stale" else client.consistency
+
+    def _get(self) -> Steps[Entry | None]:
+        _, found = yield self._client.kv.get(self._key, consistency=self._consistency)
+        return None if found is None else _entry(found["Value"], found)
+
+    def _put(self, old: Entry | None, value: bytes | str) -> Steps[Entry | None]:
+        transaction = self._transaction(old, value)
+        body = _AiohttpBody(transaction) if self.is_async else _RequestsBody(transaction)
+        try:
+            response = yield self._send(body)
+        except Exception as error:
+            if not body.sent:
+                raise
+            raise self._unknown(error) from error
+        return self._written(value, response)
+
+    def _transaction(self, old: Entry | None, value: bytes | str) -> bytes:
+        index, flags = (0, 0) if old is None else (old.metadata["ModifyIndex"], old.metadata["Flags"])
+        encoded = base64.b64encode(_bytes(value)).decode()
+        operation = {"Verb": "cas", "Key": self._key, "Value": encoded, "Index": index, "Flags": flags}
+        return json.dumps([{"KV": operation}]).encode()
+
+    def _send(self, body: _Body) -> Any:
+        client = self._client
+        parameters = [("dc", client.dc)] if client.dc else []
+        headers = client.prepare_headers()
+        return client.http.put(lambda response: response, "/v1/txn", params=parameters, data=body, headers=headers)
+
+    def _written(self, value: bytes | str, response: Any) -> Entry | None:
+        if response.code == HTTPStatus.OK:
+            return _entry(value, json.loads(response.body)["Results"][0]["KV"])
+        if response.code == HTTPStatus.CONFLICT and _STALE in response.body:
+            return None
+        reason = f"status {response.code}: {response.body.strip()}"
+        if response.code in _REJECTIONS:
+            raise QuorateError(f"{self}: the write was rejected with {reason}")
+        raise self._unknown(reason)
+
+
+def _bytes(value: bytes | str) -> bytes:
+    return value.encode() if isinstance(value, str) else value
+
+
+def _entry(value: bytes | str | None, fields: dict[str, Any]) -> Entry:
+    return Entry(_bytes(value or b""), str(fields["ModifyIndex"]), fields)

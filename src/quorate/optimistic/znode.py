@@ -1,0 +1,128 @@
+"""A znode of ZooKeeper.
+
+Neither client sends a request twice: kazoo applies its ``command_retry`` only in ``client.retry``.
+
+ZooKeeper compares a counter that starts at 0 again when a znode is created again, and no request can compare a zxid.
+The version that callers see is the zxid of the last change, which never repeats.
+"""
+
+from typing import Any
+
+from quorate.errors import QuorateError
+from quorate.optimistic.core import Apply, Steps, Versioned
+from quorate.optimistic.errors import MissingValueError, VersionMismatchError
+from quorate.optimistic.keys import Entry, Key
+from quorate.zookeeper.protocol.constants import Code
+
+_REJECTIONS = frozenset(
+    (
+        Code.NO_NODE,
+        Code.NO_AUTH,
+        Code.INVALID_ACL,
+        Code.BAD_ARGUMENTS,
+        Code.NO_CHILDREN_FOR_EPHEMERALS,
+        Code.NOT_READ_ONLY,
+        Code.QUOTA_EXCEEDED,
+        Code.THROTTLED_OP,
+    )
+)
+"""The errors after which a write has certainly had no effect."""
+
+
+class _ReplyError(QuorateError):
+    """A request of Quorate's client failed. It has a ``code``, as the exceptions of kazoo have."""
+
+    def __init__(self, path: str, code: int) -> None:
+        super().__init__(f"the request for the znode {path!r} failed with {Code(code).name}")
+        self.code = code
+
+
+class _KazooInterface:
+    """Gives Quorate's client the methods of kazoo that ``Znode`` calls."""
+
+    def __init__(self, client: Any) -> None:
+        from quorate.zookeeper.client import requests
+
+        self._client = client
+        self._requests = requests
+
+    async def get(self, path: str) -> Any:
+        return await self._send(self._requests.get_data(path))
+
+    async def sync(self, path: str) -> Any:
+        return await self._send(self._requests.sync(path))
+
+    async def set(self, path: str, value: bytes, version: int) -> Any:
+        return await self._send(self._requests.set_data(path, value, version))
+
+    async def create(self, path: str, value: bytes, include_data: bool) -> Any:
+        return path, await self._send(self._requests.create2(path, value))
+
+    async def _send(self, request: Any) -> Any:
+        reply = await self._client.send(request)
+        if reply.code != Code.OK:
+            raise _ReplyError(request.path, reply.code)
+        return reply.value
+
+
+class Znode(Key):
+    """The data of a znode, as bytes.
+
+    If the znode is deleted and created again between a read and its write, and has as many changes as before, ZooKeeper
+    accepts the write. The update then raises ``QuorateError``.
+
+    Args:
+        client: A started ``KazooClient``, or Quorate's ``AsyncClient``.
+        path: The znode's path.
+        default: The value that the change gets if the znode is missing. It is then created, but its parent is not.
+    """
+
+    _kind = "the znode"
+
+    def __init__(self, client: Any, path: str, *, default: bytes | None = None) -> None:
+        is_async = hasattr(client, "__aenter__")
+        super().__init__(_KazooInterface(client) if is_async else client, path, default, is_async=is_async)
+
+    def attempt(self, apply: Apply[Any]) -> Steps[Versioned[Any]]:
+        try:
+            return (yield from super().attempt(apply))
+        except (MissingValueError, VersionMismatchError):
+            # Nothing was written. This server may lag behind the one at which the caller saw the znode.
+            yield self._client.sync(self._key)
+        return (yield from super().attempt(apply))
+
+    def _get(self) -> Steps[Entry | None]:
+        try:
+            data, stat = yield self._client.get(self._key)
+        except Exception as error:
+            if getattr(error, "code", None) == Code.NO_NODE:
+                return None
+            raise
+        return _entry(data, stat)
+
+    def _put(self, old: Entry | None, value: bytes) -> Steps[Entry | None]:
+        try:
+            if old is None:
+                _, stat = yield self._client.create(self._key, value, include_data=True)
+            else:
+                stat = yield self._client.set(self._key, value, old.metadata.version)
+        except Exception as error:
+            code = getattr(error, "code", None)
+            if _is_conflict(old, code):
+                return None
+            if code in _REJECTIONS:
+                raise
+            raise self._unknown(error) from error
+        if old is not None and stat.czxid != old.metadata.czxid:
+            raise QuorateError(
+                f"{self} was deleted and created again during the update, which has overwritten its data"
+            )
+        return _entry(value, stat)
+
+
+def _entry(data: bytes | None, stat: Any) -> Entry:
+    return Entry(data or b"", str(stat.mzxid), stat)
+
+
+def _is_conflict(old: Entry | None, code: int | None) -> bool:
+    return code == Code.NODE_EXISTS if old is None else code in (Code.BAD_VERSION, Code.NO_NODE)
