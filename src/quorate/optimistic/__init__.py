@@ -20,14 +20,18 @@ A resource imports its client's library only when it is used.
 from quorate.optimistic.conflicts import is_conflict
 from quorate.optimistic.consul_key import ConsulKey
 from quorate.optimistic.core import Versioned, aread, aupdate, read, update
+from quorate.optimistic.django_row import DjangoRow
 from quorate.optimistic.errors import MissingValueError, OutcomeUnknownError, VersionMismatchError
 from quorate.optimistic.kv_key import KvKey
 from quorate.optimistic.redis_key import RedisKey
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
+from quorate.optimistic.row import Row
+from quorate.optimistic.sqlalchemy_row import SqlAlchemyRow
 from quorate.optimistic.znode import Znode
 
 __all__ = [
     "ConsulKey",
+    "DjangoRow",
     "KvKey",
     "Metrics",
     "MissingValueError",
@@ -35,6 +39,8 @@ __all__ = [
     "RedisKey",
     "RetriesExhaustedError",
     "Retry",
+    "Row",
+    "SqlAlchemyRow",
     "VersionMismatchError",
     "Versioned",
     "Znode",

@@ -8,7 +8,9 @@ changed since it was read, 1205: lock wait timeout); SQLAlchemy, "Configuring a 
 BadVersion.
 """
 
+import traceback
 from collections.abc import Iterator
+from itertools import pairwise
 
 SQLSTATES = frozenset(("40001", "40P01"))
 """PostgreSQL's serialization failure and deadlock. psycopg 3 and asyncpg use ``sqlstate``, psycopg2 ``pgcode``."""
@@ -20,54 +22,97 @@ LOCK_WAIT_TIMEOUT = 1205
 By default only the statement is rolled back, so it is safe to retry only if the function always rolls back on errors.
 """
 _CODED_MODULES = ("pymysql", "MySQLdb", "mariadb", "mysql", "aiomysql", "asyncmy")
-_CONFLICT_CLASS_NAMES = frozenset((("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError")))
+_CONFLICT_CLASS_NAMES = frozenset(
+    (("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError"), ("concurrency", "RecordModifiedError"))
+)
 _PARTICIPANT = ("quorate.transactions.errors", "ParticipantError")
 """The error of a transaction's participant. Its ``code`` is the database's error code, for any database."""
+_MAYBE_COMMITTED = frozenset(
+    ("quorate", name) for name in ("InDoubtError", "HeuristicOutcomeError", "OutcomeUnknownError")
+)
+_WATCH_ERRORS = frozenset((("redis", "WatchError"), ("valkey", "WatchError")))
+_NO_SUCH_SAVEPOINT = 1305
 _DEPTH = 8
 
 
 def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> bool:
     """Return True if an exception, or one that it wraps, is an optimistic locking conflict.
 
-    To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class.
+    To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class. With ``False``, it
+    is none, whatever caused it. Neither is an unknown outcome, or an error of a hook that runs after the commit.
 
     Args:
-        error: The exception. Its ``orig``, its ``__cause__`` and the members of a group are inspected too.
+        error: The exception. Its ``orig`` and ``__cause__`` are inspected too. A group must hold only conflicts.
         lock_wait_timeout: If true, MariaDB's error 1205 also counts as a conflict.
     """
     codes = MYSQL_CODES | {LOCK_WAIT_TIMEOUT} if lock_wait_timeout else MYSQL_CODES
-    return any(_is_direct_conflict(found, codes) for found in _related(error, _DEPTH))
+    return _is_conflict(error, codes, _DEPTH)
+
+
+def _is_conflict(error: BaseException, codes: frozenset[int], depth: int) -> bool:
+    chain = list(causes(error))
+    if depth == 0 or any(_forbids_retry(found) for found in chain):
+        return False
+    if groups := [found for found in chain if isinstance(found, BaseExceptionGroup)]:
+        return all(_is_conflict(member, codes, depth - 1) for group in groups for member in group.exceptions)
+    return any(_is_direct_conflict(found, codes) for found in chain)
+
+
+def _forbids_retry(error: BaseException) -> bool:
+    is_marked = getattr(type(error), "__optimistic_conflict__", None) is False
+    return is_marked or _is_one_of(error, _MAYBE_COMMITTED) or is_after_commit(error)
+
+
+def is_after_commit(error: BaseException) -> bool:
+    """Return whether the error has come out of Django's ``on_commit`` or SQLAlchemy's ``after_commit``.
+
+    Neither library wraps such an error. A traceback starts where it is caught, so a retry inside a hook still works.
+    """
+    frames = traceback.walk_tb(error.__traceback__)
+    calls = [f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}" for frame, _ in frames]
+    in_django = "django.db.backends.base.base.run_and_clear_commit_hooks" in calls
+    in_sqlalchemy = ("sqlalchemy.orm.session.commit", "sqlalchemy.event.attr.__call__") in pairwise(calls)
+    return in_django or in_sqlalchemy
 
 
 def _is_direct_conflict(error: BaseException, codes: frozenset[int]) -> bool:
-    if getattr(type(error), "__optimistic_conflict__", False):
+    if getattr(type(error), "__optimistic_conflict__", False) or _is_one_of(error, _CONFLICT_CLASS_NAMES):
         return True
-    kind = type(error)
-    if any((base.__module__.partition(".")[0], base.__name__) in _CONFLICT_CLASS_NAMES for base in kind.__mro__):
-        return True
-    if any((base.__module__, base.__name__) == _PARTICIPANT for base in kind.__mro__):
+    if _is_one_of(error, _WATCH_ERRORS):
+        # The same class reports a lost connection, after which EXEC may have run. Only the message differs.
+        return error.args == ("Watched variable changed.",)
+    if any((base.__module__, base.__name__) == _PARTICIPANT for base in type(error).__mro__):
         # A database's error that made a distributed transaction abort.
         said = getattr(error, "code", "")
         return said in SQLSTATES or said in {str(code) for code in codes}
-    state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
-    if isinstance(state, str) and state in SQLSTATES:
-        return True
-    if kind.__module__.partition(".")[0] in _CODED_MODULES:
-        code = getattr(error, "errno", None)
-        if not isinstance(code, int):
-            code = error.args[0] if error.args else None
-        return code in codes
-    return False
+    return sqlstate(error) in SQLSTATES or _mysql_code(error) in codes
 
 
-def _related(error: BaseException, depth: int) -> Iterator[BaseException]:
+def _is_one_of(error: BaseException, classes: frozenset[tuple[str, str]]) -> bool:
+    return any((base.__module__.partition(".")[0], base.__name__) in classes for base in type(error).__mro__)
+
+
+def sqlstate(error: BaseException) -> str:
+    """Return the SQLSTATE of a driver's error, or ""."""
+    return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
+
+
+def _mysql_code(error: BaseException) -> object:
+    if type(error).__module__.partition(".")[0] not in _CODED_MODULES:
+        return None
+    code = getattr(error, "errno", None)
+    return code if isinstance(code, int) else next(iter(error.args), None)
+
+
+def causes(error: BaseException, depth: int = _DEPTH) -> Iterator[BaseException]:
     """Yield the exception, and recursively the exceptions that it wraps or was caused by."""
     yield error
     if depth == 0:
         return
     inner: list[object] = [getattr(error, "orig", None), error.__cause__]
-    if isinstance(error, BaseExceptionGroup):
-        inner += error.exceptions
+    if _mysql_code(error) == _NO_SUCH_SAVEPOINT:
+        # A deadlock discards the savepoints, so the rollback to one fails, and hides the deadlock.
+        inner.append(error.__context__)
     for found in inner:
         if isinstance(found, BaseException):
-            yield from _related(found, depth - 1)
+            yield from causes(found, depth - 1)

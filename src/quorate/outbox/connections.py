@@ -4,14 +4,19 @@ An operation is a generator of statements, so that it serves blocking and asynci
 recognized by the names of its classes, and no driver is imported unless the caller uses it.
 """
 
-import itertools
-import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
+from quorate.common.sql_drivers import (
+    kind_of,
+    numbered,
+    plain_cursor,
+    sqlalchemy_has_transaction,
+    sqlite_has_transaction,
+)
 from quorate.errors import UsageError
 from quorate.outbox import guards
 from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, Dialect, dialect_of
@@ -46,18 +51,18 @@ Steps = Generator[Statement, Result, Value]
 def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
     """Run an operation on a blocking connection. Raises NoTransactionError, TypeError or the driver's errors."""
     execute: Callable[[Statement], Result]
-    match _kind(connection):
+    match kind_of(connection):
         case "psycopg.Connection" | "psycopg2.connection":
             if connection.autocommit and connection.info.transaction_status == _ACTIVE:
                 with connection.pipeline() as pipeline:
                     pipeline.sync()
             _require_transaction(not connection.autocommit or connection.info.transaction_status != _IDLE)
-            dialect, execute = POSTGRESQL, partial(_execute, partial(_plain_cursor, connection))
+            dialect, execute = POSTGRESQL, partial(_execute, partial(plain_cursor, connection))
         case "pymysql.Connection":
             _require_transaction(not connection.get_autocommit() or connection.server_status & guards.IN_TRANSACTION)
-            dialect, execute = MYSQL, partial(_execute, partial(_plain_cursor, connection))
+            dialect, execute = MYSQL, partial(_execute, partial(plain_cursor, connection))
         case "sqlite3.Connection":
-            _require_transaction(_sqlite_has_transaction(connection))
+            _require_transaction(sqlite_has_transaction(connection))
             dialect, execute = SQLITE, partial(_execute_in_sqlite, connection)
         case "django.ConnectionProxy" | "django.BaseDatabaseWrapper":
             _require_transaction(not connection.get_autocommit())
@@ -74,19 +79,8 @@ def run(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
             connection.flush()
             return run(connection.connection(), operation)
         case "sqlalchemy.Connection":
-            dialect, driver = dialect_of(connection.dialect.name), connection.connection.dbapi_connection
-            if dialect is SQLITE:
-                if not connection.in_transaction():
-                    connection.begin()  # The application's listener may send BEGIN, as SQLAlchemy's manual suggests.
-                _require_transaction(_sqlite_has_transaction(connection.connection.driver_connection))
-            elif connection.dialect.driver == "asyncpg":
-                # Two-phase commit begins the transaction itself, and sets SQLAlchemy's adapter to autocommit.
-                _require_transaction(not driver.autocommit or driver.driver_connection.is_in_transaction())
-            elif hasattr(driver, "get_autocommit"):
-                _require_transaction(not driver.get_autocommit())
-            else:
-                _require_transaction(not driver.autocommit)
-            execute = partial(_execute_in_sqlalchemy, connection)
+            dialect, execute = dialect_of(connection.dialect.name), partial(_execute_in_sqlalchemy, connection)
+            _require_transaction(sqlalchemy_has_transaction(connection))
         case kind:
             raise TypeError(f"{kind} is for asyncio; await add_async or Inbox.record_async instead")
     steps = operation(dialect)
@@ -107,7 +101,7 @@ def run_async(
     The application must be the caller's caller. Raises NoTransactionError, TypeError or the driver's errors.
     """
     connection = _unproxied(connection)
-    if "async" not in (kind := _kind(connection)).lower() and kind != "aiomysql.Connection":
+    if "async" not in (kind := kind_of(connection)).lower() and kind != "aiomysql.Connection":
         raise TypeError(f"{kind} is blocking; call add or Inbox.record instead")
     if kind == "asyncpg.Connection":
         _require_transaction(connection.is_in_transaction())
@@ -125,7 +119,7 @@ def run_async(
 
 def refuse_unguarded_begin(connection: Any) -> None:
     """Raise NoTransactionError if an event would begin a transaction of psycopg2, whose end cannot be observed."""
-    is_implicit = _kind(connection) == "psycopg2.connection" and not connection.autocommit
+    is_implicit = kind_of(connection) == "psycopg2.connection" and not connection.autocommit
     if is_implicit and connection.info.transaction_status == _IDLE:
         raise NoTransactionError(
             "the event would be the first statement of a new transaction, which psycopg2 discards silently unless "
@@ -136,7 +130,7 @@ def refuse_unguarded_begin(connection: Any) -> None:
 def expect_commit(connection: Any) -> None:
     """Make the connection report an event if it is closed before the end of its current transaction."""
     connection = _unproxied(connection)
-    if not (kind := _kind(connection)).startswith("django."):
+    if not (kind := kind_of(connection)).startswith("django."):
         guards.expect_commit(connection, kind)
     elif not connection.in_atomic_block:
         with suppress(TypeError):  # Django also has other drivers, such as mysqlclient.
@@ -144,7 +138,7 @@ def expect_commit(connection: Any) -> None:
 
 
 def _unproxied(connection: Any) -> Any:
-    match _kind(connection):
+    match kind_of(connection):
         case "sqlalchemy.scoped_session" | "sqlalchemy.async_scoped_session":
             return connection()
         case "asyncpg.PoolConnectionProxy":
@@ -156,7 +150,7 @@ def _unproxied(connection: Any) -> Any:
 async def _run_async(connection: Any, operation: Callable[[Dialect], Steps[Value]]) -> Value:
     execute: Callable[[Statement], Awaitable[Result]]
     value: Value
-    match _kind(connection):
+    match kind_of(connection):
         case "psycopg.AsyncConnection":
             if connection.autocommit and connection.info.transaction_status == _ACTIVE:
                 async with connection.pipeline() as pipeline:
@@ -181,69 +175,12 @@ async def _run_async(connection: Any, operation: Callable[[Dialect], Steps[Value
         return value
 
 
-_KINDS: Final = {
-    "aiomysql": ("Connection",),
-    "asyncpg": ("Connection", "PoolConnectionProxy"),
-    "django": ("BaseDatabaseWrapper", "ConnectionProxy"),
-    "psycopg": ("AsyncConnection", "Connection"),
-    "psycopg2": ("connection",),
-    "pymysql": ("Connection",),
-    "sqlalchemy": (
-        "AsyncConnection",
-        "AsyncSession",
-        "Connection",
-        "Session",
-        "async_scoped_session",
-        "scoped_session",
-    ),
-    "sqlite3": ("Connection",),
-}
-
-
-def _kind(connection: object) -> str:
-    for base in connection.__class__.__mro__:
-        if base.__name__ in _KINDS.get(package := base.__module__.partition(".")[0], ()):
-            return f"{package}.{base.__name__}"
-    raise TypeError(
-        f"the connection is of type {type(connection).__module__}.{type(connection).__name__}, expected the connection "
-        f"or session of the transaction, from one of these packages: {', '.join(_KINDS)}"
-    )
-
-
 def _require_transaction(is_open: object) -> None:
     if not is_open:
         raise NoTransactionError(
             "the connection is in autocommit mode, so the row would not commit together with your changes; "
             "begin a transaction first"
         )
-
-
-def _sqlite_has_transaction(connection: Any) -> bool:
-    """Return whether a transaction is open, or the driver begins one before an insert."""
-    autocommit = getattr(connection, "autocommit", None) is True or connection.isolation_level is None
-    return connection.in_transaction or not autocommit
-
-
-def _plain_cursor(connection: Any) -> Any:
-    """Return a cursor that takes ``%s`` and returns tuples, whatever the connection's own kind of cursor is."""
-    match _kind(connection):
-        case "psycopg2.connection":
-            from psycopg2.extensions import cursor
-
-            return connection.cursor(cursor_factory=cursor)
-        case "pymysql.Connection":
-            from pymysql.cursors import Cursor
-
-            return connection.cursor(Cursor)
-        case "aiomysql.Connection":
-            import aiomysql  # type: ignore[import-untyped]
-
-            return connection.cursor(aiomysql.Cursor)
-        case kind:
-            import psycopg
-
-            factory: Any = psycopg.Cursor if kind == "psycopg.Connection" else psycopg.AsyncCursor
-            return factory(connection, row_factory=psycopg.rows.tuple_row)
 
 
 def _result(rows: Sequence[Sequence[Any]]) -> Result:
@@ -257,7 +194,7 @@ def _execute(open_cursor: Callable[[], Any], statement: Statement) -> Result:
 
 
 async def _execute_async(connection: Any, statement: Statement) -> Result:
-    async with _plain_cursor(connection) as cursor:
+    async with plain_cursor(connection) as cursor:
         await cursor.execute(statement.sql, statement.parameters)
         return _result(await cursor.fetchall()) if statement.returns_rows else Result((), cursor.rowcount)
 
@@ -267,18 +204,13 @@ def _execute_in_sqlite(connection: Any, statement: Statement) -> Result:
         return Result((), cursor.rowcount)  # No statement for SQLite returns rows.
 
 
-def _numbered(sql: str, prefix: str) -> str:
-    numbers = itertools.count(1)
-    return re.sub("%s", lambda _: f"{prefix}{next(numbers)}", sql)
-
-
 async def _execute_in_asyncpg(connection: Any, statement: Statement) -> Result:
-    return _result(await connection.fetch(_numbered(statement.sql, "$"), *statement.parameters))
+    return _result(await connection.fetch(numbered(statement.sql, "$"), *statement.parameters))
 
 
 def _execute_in_sqlalchemy(connection: Any, statement: Statement) -> Result:
     from sqlalchemy import text
 
     parameters = {f"p{number}": value for number, value in enumerate(statement.parameters, 1)}
-    result = connection.execute(text(_numbered(statement.sql, ":p")), parameters)
+    result = connection.execute(text(numbered(statement.sql, ":p")), parameters)
     return _result(result.all()) if statement.returns_rows else Result((), result.rowcount)

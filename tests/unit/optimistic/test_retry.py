@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 from kazoo.exceptions import BadVersionError, NoNodeError
+from redis import WatchError
 
 from quorate.errors import UsageError
 from quorate.kv.client import ConflictError
 from quorate.optimistic import RetriesExhaustedError, Retry, is_conflict, retry
-from quorate.transactions import VotedNoError
+from quorate.transactions import InDoubtError, VotedNoError
 
 
 class FakeTime:
@@ -257,7 +258,11 @@ def driver_error(module: str, name: str, *arguments: object, **attributes: objec
             ),
             True,
         ),
-        (ExceptionGroup("several", [KeyError(), ConflictError([])]), True),
+        (ExceptionGroup("several", [ConflictError([]), ConflictError([])]), True),
+        (ExceptionGroup("several", [KeyError(), ConflictError([])]), False),
+        (ExceptionGroup("several", [InDoubtError("id", "unknown"), ConflictError([])]), False),
+        (WatchError("Watched variable changed."), True),
+        (WatchError("A ConnectionError occurred while watching one or more keys"), False),
         (ValueError(), False),
     ],
 )

@@ -1,0 +1,103 @@
+"""A row with a version column, through a driver or SQLAlchemy Core."""
+
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, TypeAlias
+
+from quorate.common.sql_drivers import kind_of
+from quorate.errors import UsageError
+from quorate.optimistic.core import Apply, Resource, Steps, Versioned
+from quorate.optimistic.drivers import Driver, driver_of, run_in_greenlet
+from quorate.optimistic.errors import ConflictError, MissingValueError
+from quorate.optimistic.transactions import version_text
+
+Columns: TypeAlias = dict[str, Any]
+
+
+class Row(Resource[Columns]):
+    """A row in PostgreSQL, MySQL, MariaDB or SQLite. The value is a dict, and ``change`` returns the columns to set.
+
+    Args:
+        connection: A connection of psycopg, psycopg2, asyncpg, PyMySQL, aiomysql, sqlite3 or SQLAlchemy, or an engine.
+        table: The table's name, or ``schema.table``.
+        key: The columns and values that identify the row.
+        version_column: An integer column, which every writer must increase.
+    """
+
+    def __init__(
+        self, connection: Any, table: str, key: Mapping[str, object], *, version_column: str = "version"
+    ) -> None:
+        if not isinstance(key, Mapping) or not key:
+            raise UsageError(f"the key for {table} is {key!r}, expected columns with values, such as {{'id': 7}}")
+        self._table, self._key, self._version_column = table, dict(key), version_column
+        self._in_greenlet = hasattr(connection, "sync_engine")
+        if self._in_greenlet:
+            connection = getattr(connection, "sync_connection", connection.sync_engine)
+        self._connection = connection
+        self._is_engine = hasattr(connection, "raw_connection")
+        kind = "" if self._is_engine else kind_of(connection)
+        self.is_async = self._in_greenlet or kind.startswith(("aiomysql.", "asyncpg.", "psycopg.Async"))
+
+    def __str__(self) -> str:
+        return f"the row {self._key} of {self._table}"
+
+    def read(self) -> Steps[Versioned[Columns]]:
+        with self._connect() as connection:
+            driver = driver_of(connection)
+            return (yield from driver.reading(self._select(driver)))
+
+    def attempt(self, apply: Apply[Columns]) -> Steps[Versioned[Columns]]:
+        with self._connect() as connection:
+            driver = driver_of(connection)
+            return (yield from driver.writing(self, self._update(driver, apply)))
+
+    async def run_async(self, steps: Steps[Versioned[Columns]]) -> Versioned[Columns]:
+        return await (run_in_greenlet(steps) if self._in_greenlet else super().run_async(steps))
+
+    def _connect(self) -> AbstractContextManager[Any]:
+        return self._connection.connect() if self._is_engine else nullcontext(self._connection)
+
+    def _select(self, driver: Driver) -> Steps[Versioned[Columns]]:
+        sql = f"select * from {self._quoted_table(driver)} where {_equations(driver, self._key, ' and ')} limit 2"
+        found = yield from driver.execute(sql, list(self._key.values()))
+        if not found.rows:
+            raise MissingValueError(f"{self} does not exist")
+        self._refuse_several(found.matched)
+        row = found.rows[0]
+        if self._version_column not in row:
+            raise UsageError(
+                f"{self._table} has no column {self._version_column}; pass version_column, or run: "
+                f"alter table {self._table} add {self._version_column} bigint not null default 1"
+            )
+        version = row[self._version_column]
+        if not isinstance(version, int | None):
+            raise UsageError(f"the version of {self} is of type {type(version).__name__}, expected an integer")
+        return Versioned(row, version_text(self, version))
+
+    def _update(self, driver: Driver, apply: Apply[Columns]) -> Steps[Versioned[Columns]]:
+        row, version = yield from self._select(driver)
+        changes = yield apply(Versioned(dict(row), version))
+        if not isinstance(changes, Mapping):
+            raise UsageError(f"change returned {type(changes).__name__} for {self}, expected a dict of columns to set")
+        # The whole row may come back, and PostgreSQL refuses to set an identity column even to its own value.
+        columns = {name: value for name, value in changes.items() if (name, value) not in self._key.items()}
+        columns[self._version_column] = new_version = row[self._version_column] + 1
+        condition = {**self._key, self._version_column: row[self._version_column]}
+        assignments, where = _equations(driver, columns, ", "), _equations(driver, condition, " and ")
+        sql = f"update {self._quoted_table(driver)} set {assignments} where {where}"
+        written = yield from driver.execute(sql, [*columns.values(), *condition.values()])
+        if not written.matched:
+            raise ConflictError(f"{self} no longer has the version {version}")
+        self._refuse_several(written.matched)
+        return Versioned(row | columns, str(new_version))
+
+    def _quoted_table(self, driver: Driver) -> str:
+        return ".".join(map(driver.quoted, self._table.split(".")))
+
+    def _refuse_several(self, rows: int) -> None:
+        if rows > 1:
+            raise UsageError(f"{self._key} matches several rows of {self._table}, expected a unique key")
+
+
+def _equations(driver: Driver, columns: Columns, separator: str) -> str:
+    return separator.join([f"{driver.quoted(name)} = %s" for name in columns])

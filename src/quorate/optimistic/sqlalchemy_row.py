@@ -1,0 +1,106 @@
+"""An instance of SQLAlchemy's ORM, which compares the version itself. Source: "Configuring a Version Counter"."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from quorate.errors import UsageError
+from quorate.optimistic.core import Apply, Resource, Steps, Value, Versioned
+from quorate.optimistic.drivers import refuse_autocommit, run_in_greenlet
+from quorate.optimistic.errors import MissingValueError
+from quorate.optimistic.transactions import Transaction, version_text
+
+
+class SqlAlchemyRow(Resource[Value]):
+    """A row of SQLAlchemy's ORM. The value is the instance, which ``change`` modifies.
+
+    Args:
+        session: A session, a scoped session or a sessionmaker, blocking or for asyncio.
+        model: A mapped class with a ``version_id_col``.
+        key: The primary key, as for ``Session.get``.
+    """
+
+    def __init__(self, session: Any, model: type[Value], key: object) -> None:
+        from sqlalchemy.orm import class_mapper
+
+        self._source, self._model, self._key = session, model, key
+        self._mapper = class_mapper(model)
+        if self._mapper.version_id_col is None:
+            raise UsageError(
+                f'{model.__name__} has no version column, expected __mapper_args__ = {{"version_id_col": version}}'
+            )
+        self._attribute = self._mapper.get_property_by_column(self._mapper.version_id_col).key
+        self._is_maker = hasattr(session, "class_")
+        # Only the sessions for asyncio have this method.
+        self.is_async = hasattr(session.class_ if self._is_maker else session, "stream")
+
+    def __str__(self) -> str:
+        return f"{self._model.__name__} {self._key!r}"
+
+    def read(self) -> Steps[Versioned[Value]]:
+        with self._session() as session:
+            return (yield from _SessionTransaction(session).reading(self._get(session)))
+
+    def attempt(self, apply: Apply[Value]) -> Steps[Versioned[Value]]:
+        with self._session() as session:
+            return (yield from _SessionTransaction(session).writing(self, self._update(session, apply)))
+
+    async def run_async(self, steps: Steps[Versioned[Value]]) -> Versioned[Value]:
+        return await run_in_greenlet(steps)
+
+    @contextmanager
+    def _session(self) -> Iterator[Any]:
+        outer: Any = self._source() if callable(self._source) else self._source
+        session = outer.sync_session if self.is_async else outer
+        # An expired instance would load values that are newer than the version that is returned with it.
+        expires, session.expire_on_commit = session.expire_on_commit, False
+        try:
+            yield session
+        finally:
+            session.expire_on_commit = expires
+            if self._is_maker:
+                session.close()
+
+    def _get(self, session: Any) -> Steps[Versioned[Value]]:
+        session.flush()  # The query overwrites the instance, which may have changes in the caller's transaction.
+        instance = yield session.get(self._model, self._key, populate_existing=True)
+        if instance is None:
+            raise MissingValueError(f"{self} does not exist")
+        return self._versioned(instance)
+
+    def _update(self, session: Any, apply: Apply[Value]) -> Steps[Versioned[Value]]:
+        refuse_autocommit(session.connection(bind_arguments={"mapper": self._mapper}))
+        session.expire_all()  # Our commits expire nothing, and ``change`` may look at other instances.
+        current = yield from self._get(session)
+        instance, old_version = current.value, getattr(current.value, self._attribute)
+        returned = yield apply(current)
+        if isinstance(returned, dict):
+            raise UsageError(f"change returned a dict for {self}, expected it to modify the instance")
+        session.flush()
+        if getattr(instance, self._attribute) == old_version:
+            # SQLAlchemy skips an unchanged row, but the attempt's other writes depend on what was read.
+            if not self._mapper.version_id_generator:
+                raise UsageError(f"{self} has kept its version, expected change or the database to set a new one")
+            setattr(instance, self._attribute, self._mapper.version_id_generator(old_version))
+            session.flush()
+        return self._versioned(instance)
+
+    def _versioned(self, instance: Value) -> Versioned[Value]:
+        return Versioned(instance, version_text(self, getattr(instance, self._attribute)))
+
+
+class _SessionTransaction(Transaction):
+    def __init__(self, session: Any) -> None:
+        self._session = session
+
+    def begin(self) -> Steps[bool]:
+        if self._session.in_transaction():
+            return False
+        yield self._session.begin()
+        return True
+
+    def commit(self) -> Steps[None]:
+        yield self._session.commit()
+
+    def rollback(self) -> Steps[None]:
+        yield self._session.rollback()
