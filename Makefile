@@ -59,7 +59,7 @@ up: bytecode
 	@exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
-	@$(if $(filter paxos zab kafka sentinel registry optimistic,$(ARGS)),,scripts/deps/install demo)
+	@$(if $(filter paxos zab kafka sentinel registry,$(ARGS)),,scripts/deps/install demo)
 	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate demo $(ARGS)
 
 simulate: bytecode

@@ -25,7 +25,7 @@ class Mechanism(NamedTuple):
 
 MECHANISMS: Final = {
     "2pc": Mechanism("Two-phase commit", "two_phase_commit", "transactions.protocol.commit"),
-    "optimistic": Mechanism("Optimistic locking", "optimistic_locking", "optimistic.retry"),
+    "optimistic": Mechanism("Optimistic locking", "optimistic_locking", "optimistic.core"),
     "paxos": Mechanism("Multi-Paxos", "paxos", "consensus.paxos.peer"),
     "zab": Mechanism("Zab", "zab", "consensus.zab.leader", "kazoo"),
     "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr", "kafka"),

@@ -79,6 +79,10 @@ def run(demo: Demo) -> None:
         found = count(retry(increment)) | {"conflicts": retry.metrics.conflicts}
         exact = found["total"] == found["made"] and found["conflicts"] > 0
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
+        if demo.postgres:
+            from quorate.demos import optimistic_row  # It needs psycopg.
+
+            optimistic_row.show(demo, WRITERS, EACH)
 
         demo.part("A fault: the store's leader dies in the middle")
         demo.say("The clients go on with the new leader. No increment may be lost, or counted twice.")

@@ -1,4 +1,4 @@
-"""The objects in the user's database, for ``quorate demo --postgres``: a table of transfers, or the outbox's schema."""
+"""The objects in the user's database, for ``quorate demo --postgres``: a table of transfers, or a demo's schema."""
 
 import tempfile
 from pathlib import Path

@@ -102,6 +102,7 @@ def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
     verdicts = dict(re.findall(r"^(\w+) +(?:\d+ s +)?(\S+)", summary.partition("\n")[2], re.MULTILINE))
     assert verdicts == dict.fromkeys(MECHANISMS, "通过")
     assert "PostgreSQL 中的记录数：2" in output
+    assert "该行的值为 200" in output
     assert output.startswith("--step ")
     assert re.findall(r"已把 (\w+?)\b", output) == ["COMMIT", "ABORT", "COMMIT"]
     assert re.findall("(.) 悬而未决", output) == ["•", "•"]

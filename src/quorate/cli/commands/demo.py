@@ -35,7 +35,7 @@ from quorate.runtime.process import interpreter, pdeathsig, syscalls
 
 _ALL: Final = "all"
 _OUTBOX: Final = "outbox"
-_WITH_POSTGRES: Final = ("2pc", _OUTBOX)
+_WITH_POSTGRES: Final = ("2pc", "optimistic", _OUTBOX)
 _TIME_LIMIT: Final = 10 * MINUTE
 _SOCKET_ROOM: Final = 64
 """The bytes for a demo's directory, and for the socket paths of the clusters in it."""
@@ -56,15 +56,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--postgres",
         metavar="ADDRESS",
         default="",
-        help="a PostgreSQL database for outbox and 2pc, as a URL or a connection string; the demo creates a schema "
-        "or a table there, and drops it (default: a temporary server, if PostgreSQL is installed)",
+        help="a PostgreSQL database for 2pc, optimistic and outbox, as a URL or connection string; the demo creates "
+        "a schema or table there, and drops it (default: a temporary server, if PostgreSQL is installed)",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Return 0 if every check held, 1 if one did not, or 128 plus the number of the signal that ended the run."""
     if arguments.postgres and arguments.name not in (*_WITH_POSTGRES, _ALL):
-        raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected 2pc, outbox or all")
+        raise UsageError(
+            f"--postgres has no effect on the demo {arguments.name}, expected 2pc, optimistic, outbox or all"
+        )
     if arguments.name == _OUTBOX and not arguments.postgres and (lacking := _lacking(_OUTBOX)):
         raise UsageError(f"the demo outbox needs PostgreSQL and its clients: {'; '.join(lacking)}")
     for name, mechanism in MECHANISMS.items():
