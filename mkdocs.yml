@@ -152,6 +152,7 @@ nav:
           - internals/benchmarks/transactions.md
           - internals/benchmarks/growth.md
           - internals/benchmarks/cliffs.md
+          - internals/benchmarks/optimistic.md
           - internals/benchmarks/tls.md
           - internals/benchmarks/up.md
           - internals/benchmarks/simulation.md

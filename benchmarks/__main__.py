@@ -18,6 +18,7 @@ COMMANDS = {
     "failover": "sentinel failover",
     "footprint": "sentinel footprint",
     "transactions": "transactions",
+    "optimistic": "optimistic",
     "tls": "tls",
     "up": "up",
     "simulation": "simulation",
