@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from quorate.common.sql_drivers import kind_of, numbered, plain_cursor, sqlalchemy_has_transaction
 from quorate.errors import UsageError
 from quorate.optimistic.core import Steps, Value, run
 from quorate.optimistic.transactions import Transaction
+from quorate.runtime.sql_drivers import kind_of, numbered, plain_cursor, sqlalchemy_has_transaction
 
 _IN_TRANSACTION = (1, 2, 3)
 """libpq's PQTRANS_ACTIVE, PQTRANS_INTRANS and PQTRANS_INERROR."""

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, TypeAlias
 
-from quorate.common.sql_drivers import kind_of
 from quorate.errors import UsageError
 from quorate.optimistic.core import Apply, Resource, Steps, Versioned
 from quorate.optimistic.drivers import Driver, driver_of, run_in_greenlet
 from quorate.optimistic.errors import ConflictError, MissingValueError
 from quorate.optimistic.transactions import version_text
+from quorate.runtime.sql_drivers import kind_of
 
 Columns: TypeAlias = dict[str, Any]
 
@@ -19,6 +19,8 @@ class Row(Resource[Columns]):
 
     Args:
         connection: A connection of psycopg, psycopg2, asyncpg, PyMySQL, aiomysql, sqlite3 or SQLAlchemy, or an engine.
+            Threads and tasks may share only an engine. sqlite3's ``autocommit=False`` is always in a transaction, so
+            it cannot be used.
         table: The table's name, or ``schema.table``.
         key: The columns and values that identify the row.
         version_column: An integer column, which every writer must increase.

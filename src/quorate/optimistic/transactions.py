@@ -12,7 +12,7 @@ from quorate.optimistic.conflicts import causes, is_after_commit, is_conflict, s
 from quorate.optimistic.core import Steps, Value
 from quorate.optimistic.errors import ConflictError, OutcomeUnknownError
 
-_REFUSALS = ("22", "23", "P0")
+_CONSTRAINT_ERRORS = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
 
 
@@ -56,7 +56,7 @@ class Transaction(ABC):
             value = yield from steps
             yield from commit
         except GeneratorExit:
-            raise  # Nobody is left to run a rollback.
+            raise  # A closed generator cannot yield a rollback.
         except BaseException:
             with suppress(Exception):  # The first error says why the connection is broken.
                 yield from self.rollback()
@@ -67,15 +67,15 @@ class Transaction(ABC):
         try:
             yield from self.commit()
         except Exception as error:
-            if is_after_commit(error) or is_conflict(error) or any(map(_is_refusal, causes(error))):
+            if is_after_commit(error) or is_conflict(error) or any(map(_is_definite_failure, causes(error))):
                 raise
             raise OutcomeUnknownError(f"the commit of {resource} was not confirmed, and may have succeeded") from error
 
 
-def _is_refusal(error: BaseException) -> bool:
+def _is_definite_failure(error: BaseException) -> bool:
     """Return whether the error shows that nothing was committed. The outbox refuses an event that was not awaited."""
     in_sqlite = _sqlite_code(error).startswith(("SQLITE_BUSY", "SQLITE_CONSTRAINT"))
-    return in_sqlite or sqlstate(error).startswith(_REFUSALS) or isinstance(error, QuorateError)
+    return in_sqlite or sqlstate(error).startswith(_CONSTRAINT_ERRORS) or isinstance(error, QuorateError)
 
 
 def _sqlite_code(error: BaseException) -> str:

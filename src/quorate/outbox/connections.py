@@ -10,16 +10,16 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from quorate.common.sql_drivers import (
+from quorate.errors import UsageError
+from quorate.outbox import guards
+from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, Dialect, dialect_of
+from quorate.runtime.sql_drivers import (
     kind_of,
     numbered,
     plain_cursor,
     sqlalchemy_has_transaction,
     sqlite_has_transaction,
 )
-from quorate.errors import UsageError
-from quorate.outbox import guards
-from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, Dialect, dialect_of
 
 Value = TypeVar("Value")
 _IDLE, _ACTIVE = 0, 1

@@ -1,0 +1,72 @@
+"""Checks DjangoRow in a process of its own, because Django's settings are global. The argument is a database's URL."""
+
+import asyncio
+import sys
+from typing import Any
+
+import django
+import pymysql
+import pytest
+from django.conf import settings
+from django.db import OperationalError, connection, models, transaction
+from sqlalchemy import create_engine
+
+from quorate import optimistic, outbox
+from quorate.errors import UsageError
+
+rival = create_engine(sys.argv[1], isolation_level="AUTOCOMMIT").connect()
+url = rival.engine.url
+login = url.translate_connect_args(["HOST", "NAME", "USER", "PASSWORD", "PORT"])
+pymysql.install_as_MySQLdb()
+settings.configure(DATABASES={"default": {"ENGINE": f"django.db.backends.{url.get_backend_name()}", **login}})
+django.setup()
+
+
+class Stock(models.Model):  # type: ignore[misc]
+    units = models.IntegerField()
+    version = models.IntegerField()
+
+    class Meta:
+        app_label = "shop"
+        db_table = "stock"
+
+
+row = optimistic.DjangoRow(Stock, 1)
+committed: list[int] = []
+
+
+def sell(stock: Any) -> None:
+    rival.exec_driver_sql("update stock set units = 5, version = 2 where version = 1")
+    stock.units -= 1
+    outbox.add(connection, "stock", 1, "sold", {})
+    transaction.on_commit(lambda: committed.append(stock.units))
+
+
+async def create_and_fail(_stock: Any) -> None:
+    await Stock.objects.acreate(id=2, units=0, version=1)
+    raise KeyError
+
+
+def deadlock() -> None:
+    raise OperationalError from pymysql.OperationalError(1213, "Deadlock found")
+
+
+assert optimistic.update(row, sell).version == "3"
+assert asyncio.run(optimistic.aupdate(row, sell)).version == "4"
+assert committed == [4, 3]
+with pytest.raises(KeyError):
+    asyncio.run(optimistic.aupdate(row, create_and_fail))
+with pytest.raises(optimistic.MissingValueError):
+    optimistic.read(optimistic.DjangoRow(Stock, 2))
+with pytest.raises(optimistic.MissingValueError):
+    optimistic.update(optimistic.DjangoRow(Stock.objects.filter(units=0), 1), sell)
+with pytest.raises(UsageError, match="inside a transaction"), transaction.atomic():
+    optimistic.update(row, sell)
+with pytest.raises(UsageError, match="change saves"):
+    optimistic.update(row, Stock.save)
+with pytest.raises(UsageError, match="returned a dict"):
+    optimistic.update(row, lambda _: {"units": 0})
+with pytest.raises(UsageError, match="no integer field"):
+    optimistic.DjangoRow(Stock, 1, version_field="revision")
+with pytest.raises(OperationalError):
+    optimistic.retry(optimistic.update)(row, lambda _: transaction.on_commit(deadlock))
