@@ -15,7 +15,7 @@ from typing import Any
 
 from quorate.errors import QuorateError
 from quorate.optimistic.core import Steps
-from quorate.optimistic.keys import Entry, Key
+from quorate.optimistic.keys import Key, KeyState
 
 _REJECTIONS = frozenset(
     (
@@ -76,11 +76,11 @@ class ConsulKey(Key):
         # A stale read could contradict a version that the caller has seen.
         self._consistency = "default" if client.consistency == "stale" else client.consistency
 
-    def _get(self) -> Steps[Entry | None]:
+    def _get(self) -> Steps[KeyState | None]:
         _, found = yield self._client.kv.get(self._key, consistency=self._consistency)
-        return None if found is None else _entry(found["Value"], found)
+        return None if found is None else _state(found["Value"], found)
 
-    def _put(self, old: Entry | None, value: bytes | str) -> Steps[Entry | None]:
+    def _put(self, old: KeyState | None, value: bytes | str) -> Steps[KeyState | None]:
         transaction = self._transaction(old, value)
         body = _AiohttpBody(transaction) if self.is_async else _RequestsBody(transaction)
         try:
@@ -91,7 +91,7 @@ class ConsulKey(Key):
             raise self._unknown(error) from error
         return self._written(value, response)
 
-    def _transaction(self, old: Entry | None, value: bytes | str) -> bytes:
+    def _transaction(self, old: KeyState | None, value: bytes | str) -> bytes:
         index, flags = (0, 0) if old is None else (old.metadata["ModifyIndex"], old.metadata["Flags"])
         encoded = base64.b64encode(_bytes(value)).decode()
         operation = {"Verb": "cas", "Key": self._key, "Value": encoded, "Index": index, "Flags": flags}
@@ -103,9 +103,9 @@ class ConsulKey(Key):
         headers = client.prepare_headers()
         return client.http.put(lambda response: response, "/v1/txn", params=parameters, data=body, headers=headers)
 
-    def _written(self, value: bytes | str, response: Any) -> Entry | None:
+    def _written(self, value: bytes | str, response: Any) -> KeyState | None:
         if response.code == HTTPStatus.OK:
-            return _entry(value, json.loads(response.body)["Results"][0]["KV"])
+            return _state(value, json.loads(response.body)["Results"][0]["KV"])
         if response.code == HTTPStatus.CONFLICT and _STALE in response.body:
             return None
         reason = f"status {response.code}: {response.body.strip()}"
@@ -118,5 +118,5 @@ def _bytes(value: bytes | str) -> bytes:
     return value.encode() if isinstance(value, str) else value
 
 
-def _entry(value: bytes | str | None, fields: dict[str, Any]) -> Entry:
-    return Entry(_bytes(value or b""), str(fields["ModifyIndex"]), fields)
+def _state(value: bytes | str | None, fields: dict[str, Any]) -> KeyState:
+    return KeyState(_bytes(value or b""), str(fields["ModifyIndex"]), fields)

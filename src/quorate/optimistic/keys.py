@@ -11,7 +11,7 @@ _MISSING_VERSION = "0"
 """The version of a default value."""
 
 
-class Entry(NamedTuple):
+class KeyState(NamedTuple):
     """A stored value. ``metadata`` is what its store needs for the next write."""
 
     value: Any
@@ -50,14 +50,14 @@ class Key(Resource[Any]):
         return Versioned(new.value, new.version)
 
     @abstractmethod
-    def _get(self) -> Steps[Entry | None]:
-        """Return the key's entry, or None if it is missing."""
+    def _get(self) -> Steps[KeyState | None]:
+        """Return the key's state, or None if it is missing."""
 
     @abstractmethod
-    def _put(self, old: Entry | None, value: Any) -> Steps[Entry | None]:
-        """Write if the key is still as ``_get`` found it. Return the new entry, or None after a conflict."""
+    def _put(self, old: KeyState | None, value: Any) -> Steps[KeyState | None]:
+        """Write if the key is still as ``_get`` found it. Return the new state, or None after a conflict."""
 
-    def _versioned(self, found: Entry | None) -> Versioned[Any]:
+    def _versioned(self, found: KeyState | None) -> Versioned[Any]:
         if found is not None:
             return Versioned(found.value, found.version)
         if self._default is None:

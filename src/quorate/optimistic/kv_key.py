@@ -7,7 +7,7 @@ outcome is unknown only after the client's timeout, or the end of its session.
 from typing import Any
 
 from quorate.optimistic.core import Steps
-from quorate.optimistic.keys import Entry, Key
+from quorate.optimistic.keys import Key, KeyState
 
 
 class KvKey(Key):
@@ -26,11 +26,11 @@ class KvKey(Key):
     def __init__(self, client: Any, key: str | bytes, *, default: bytes | None = None) -> None:
         super().__init__(client, key, default, is_async=hasattr(client, "__aenter__"))
 
-    def _get(self) -> Steps[Entry | None]:
+    def _get(self) -> Steps[KeyState | None]:
         item = yield self._client.get(self._key)
-        return None if item is None else Entry(item.value, str(item.modified), item)
+        return None if item is None else KeyState(item.value, str(item.modified), item)
 
-    def _put(self, old: Entry | None, value: bytes) -> Steps[Entry | None]:
+    def _put(self, old: KeyState | None, value: bytes) -> Steps[KeyState | None]:
         from quorate.kv.client import errors, records
 
         if old is None:
@@ -47,4 +47,4 @@ class KvKey(Key):
             if error.maybe_done:
                 raise self._unknown(error) from error
             raise
-        return Entry(value, str(committed.revision))
+        return KeyState(value, str(committed.revision))

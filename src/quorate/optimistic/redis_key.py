@@ -15,7 +15,7 @@ from typing import Any
 
 from quorate.errors import UsageError
 from quorate.optimistic.core import Steps
-from quorate.optimistic.keys import Entry, Key
+from quorate.optimistic.keys import Key, KeyState
 
 _REPLACE = b"""if redis.call('GET', KEYS[1]) ~= ARGV[2] then return false end
 return redis.call('SET', KEYS[1], ARGV[1], 'KEEPTTL')"""
@@ -47,12 +47,12 @@ class RedisKey(Key):
         self._pool = client.connection_pool
         self._encoder = self._pool.get_encoder()
 
-    def _get(self) -> Steps[Entry | None]:
+    def _get(self) -> Steps[KeyState | None]:
         value = yield self._client.get(self._key)
-        return None if value is None else self._entry(value)
+        return None if value is None else self._state(value)
 
-    def _put(self, old: Entry | None, value: Any) -> Steps[Entry | None]:
-        new, handled = self._entry(value), sys.exception()
+    def _put(self, old: KeyState | None, value: Any) -> Steps[KeyState | None]:
+        new, handled = self._state(value), sys.exception()
         connection = yield self._pool.get_connection(*_pool_arguments(type(self._pool).get_connection))
         try:
             yield connection.send_command(*self._command(old, new))
@@ -65,11 +65,11 @@ class RedisKey(Key):
             yield self._pool.release(connection)
         return new if written else None
 
-    def _entry(self, value: Any) -> Entry:
+    def _state(self, value: Any) -> KeyState:
         data = self._encoder.encode(value)
-        return Entry(self._encoder.decode(data), hashlib.blake2b(data, digest_size=16).hexdigest())
+        return KeyState(self._encoder.decode(data), hashlib.blake2b(data, digest_size=16).hexdigest())
 
-    def _command(self, old: Entry | None, new: Entry) -> tuple[object, ...]:
+    def _command(self, old: KeyState | None, new: KeyState) -> tuple[object, ...]:
         if old is None:
             return "SET", self._key, new.value, "NX"
         return "EVAL", _REPLACE, 1, self._key, new.value, old.value

@@ -11,7 +11,7 @@ from typing import Any
 from quorate.errors import QuorateError
 from quorate.optimistic.core import Apply, Steps, Versioned
 from quorate.optimistic.errors import MissingValueError, VersionMismatchError
-from quorate.optimistic.keys import Entry, Key
+from quorate.optimistic.keys import Key, KeyState
 from quorate.zookeeper.protocol.constants import Code
 
 _REJECTIONS = frozenset(
@@ -91,16 +91,16 @@ class Znode(Key):
             yield self._client.sync(self._key)
         return (yield from super().attempt(apply))
 
-    def _get(self) -> Steps[Entry | None]:
+    def _get(self) -> Steps[KeyState | None]:
         try:
             data, stat = yield self._client.get(self._key)
         except Exception as error:
             if getattr(error, "code", None) == Code.NO_NODE:
                 return None
             raise
-        return _entry(data, stat)
+        return _state(data, stat)
 
-    def _put(self, old: Entry | None, value: bytes) -> Steps[Entry | None]:
+    def _put(self, old: KeyState | None, value: bytes) -> Steps[KeyState | None]:
         try:
             if old is None:
                 _, stat = yield self._client.create(self._key, value, include_data=True)
@@ -117,12 +117,12 @@ class Znode(Key):
             raise QuorateError(
                 f"{self} was deleted and created again during the update, which has overwritten its data"
             )
-        return _entry(value, stat)
+        return _state(value, stat)
 
 
-def _entry(data: bytes | None, stat: Any) -> Entry:
-    return Entry(data or b"", str(stat.mzxid), stat)
+def _state(data: bytes | None, stat: Any) -> KeyState:
+    return KeyState(data or b"", str(stat.mzxid), stat)
 
 
-def _is_conflict(old: Entry | None, code: int | None) -> bool:
+def _is_conflict(old: KeyState | None, code: int | None) -> bool:
     return code == Code.NODE_EXISTS if old is None else code in (Code.BAD_VERSION, Code.NO_NODE)
