@@ -29,7 +29,7 @@ class Row(Resource[Columns]):
     def __init__(
         self, connection: Any, table: str, key: Mapping[str, object], *, version_column: str = "version"
     ) -> None:
-        if not isinstance(key, Mapping) or not key:
+        if not key or not hasattr(key, "keys"):
             raise UsageError(f"the key for {table} is {key!r}, expected columns with values, such as {{'id': 7}}")
         self._table, self._key, self._version_column = table, dict(key), version_column
         self._in_greenlet = hasattr(connection, "sync_engine")
