@@ -99,6 +99,18 @@ def test_postgres(database: str) -> None:
             changes(lambda: PostgresStore(database), keep_a_lock)
 
 
+def test_postgres_rolls_back_what_a_killed_coordinator_has_prepared(database: str) -> None:
+    with psycopg.connect(database, autocommit=True) as connection:
+        connection.execute("CREATE TABLE orders (id int); CREATE TABLE stock AS SELECT 10 AS amount")
+
+        def sell() -> None:
+            connection.execute("INSERT INTO orders VALUES (1)")
+            connection.execute("BEGIN; SELECT * FROM stock FOR UPDATE NOWAIT; PREPARE TRANSACTION 'it''s left'")
+
+        assert changes(lambda: PostgresStore(database), sell)
+        assert connection.execute("SELECT * FROM stock FOR UPDATE NOWAIT").fetchall() == [(10,)]
+
+
 def test_postgres_spares_a_table_that_has_only_registrations(database: str) -> None:
     async def run(execute: Callable[[bytes], object]) -> None:
         execute(b"CREATE TABLE workers (id int PRIMARY KEY); CREATE TABLE jobs (worker int REFERENCES workers)")

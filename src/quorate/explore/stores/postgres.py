@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -89,7 +89,17 @@ class PostgresStore(Store):
                     self._seed_copies[table] = b"".join([bytes(block) async for block in copy])
             await cursor.execute(_ADVANCE_SEQUENCES, {"first": FIRST_NEW_ID})
 
+    async def _roll_back_prepared(self) -> None:
+        """End the prepared transactions. They outlive their process, and their locks would block the next runs."""
+        async with self._cursor("restore") as cursor:
+            await cursor.execute("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()")
+            for (name,) in await cursor.fetchall():
+                # The application's own recovery may have ended it, or may be ending it.
+                with suppress(psycopg.errors.UndefinedObject, psycopg.errors.ObjectNotInPrerequisiteState):
+                    await cursor.execute(SQL("ROLLBACK PREPARED {}").format(name))
+
     async def restore(self) -> None:
+        await self._roll_back_prepared()
         async with self._transaction("restore") as cursor:
             # A replica runs no triggers and checks no foreign keys, so the order of the tables does not matter.
             await cursor.execute("SET LOCAL session_replication_role = replica")
@@ -114,12 +124,17 @@ class PostgresStore(Store):
 
     @asynccontextmanager
     async def _transaction(self, verb: str) -> AsyncIterator[_Cursor]:
+        async with self._cursor(verb) as cursor, cursor.connection.transaction():
+            yield cursor
+
+    @asynccontextmanager
+    async def _cursor(self, verb: str) -> AsyncIterator[_Cursor]:
         try:
             if self._connection is None or self._connection.closed:
                 # PGHOSTADDR would take precedence over the URL, and ``restore`` would delete another server's rows.
                 self._connection = await psycopg.AsyncConnection.connect(self._url, autocommit=True, hostaddr="")
                 await self._connection.execute("SET lock_timeout = '2s'; SET jit = off")
-            async with self._connection.transaction(), self._connection.cursor() as cursor:
+            async with self._connection.cursor() as cursor:
                 yield cursor
         except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
             raise StoreBusyError(f"cannot {verb} the data in PostgreSQL: the application holds a lock") from error
