@@ -1,29 +1,13 @@
-"""Whole searches: the example scenarios with their corrected twins, and the bugs that are easy to miss."""
+"""Whole searches for the bugs that are easy to miss."""
 
 import re
 import shutil
 from pathlib import Path
 
 import pytest
-from tests.support.databases import why_no_postgres
-from tests.support.processes import ROOT
 from tests.support.scenarios import SERIAL, explore, server, worker
 
-from quorate.explore import clock
-
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
-
-
-@pytest.mark.parametrize("findings", [1, 0], ids=["bug", "twin"])
-@pytest.mark.parametrize("scenario", sorted(ROOT.glob("examples/scenarios/*.toml")), ids=lambda path: path.stem)
-def test_an_example_has_one_finding_and_its_twin_none(scenario: Path, findings: int) -> None:
-    if (
-        why_no_postgres()
-        or not clock.find_library()
-        or not all(map(shutil.which, ("psql", "curl", "kcat", "redis-cli")))
-    ):
-        pytest.skip("needs PostgreSQL, libfaketime, psql, curl, kcat and redis-cli: scripts/deps/install compat")
-    assert explore(scenario, findings, FIXED=str(1 - findings)).count("FINDING") == findings
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,6 @@ def test_redis_is_reset_by_the_command(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("findings", [1, 0], ids=["bug", "twin"])
 def test_kafka_needs_no_reset(tmp_path: Path, findings: int) -> None:
-    scenario = ROOT / "examples/scenarios/kafka_offset_ahead_of_work.toml"
+    scenario = ROOT / "examples/recipes/kafka_offset_ahead_of_work.toml"
     with original("kafka", tmp_path / "kafka", brokers=1) as servers:
         explore(scenario, findings, f"--upstream={servers}", FIXED=str(1 - findings))

@@ -1,0 +1,28 @@
+"""Bug: a holder writes after it has lost its lock, and overwrites the next holder's change.
+
+Exposed by: holding the write while the lock passes to another caller.
+Fix: check the lock's znode in the same transaction as the write.
+"""
+
+from _shared import FIXED, commit, serve, zookeeper
+
+
+def count():
+    client = zookeeper()  # Each caller stands for another host.
+    try:
+        with (lock := client.Lock("/lock")):
+            total = b"%d" % (int(client.get("/total")[0] or 0) + 1)
+            transaction = client.transaction()
+            if FIXED:
+                transaction.check(f"/lock/{lock.node}", -1)
+            transaction.set_data("/total", total)
+            commit(transaction)
+    finally:
+        client.stop()
+
+
+installer = zookeeper()
+for path in "/lock", "/total":
+    installer.ensure_path(path)
+installer.stop()
+serve(count)
