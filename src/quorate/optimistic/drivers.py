@@ -1,5 +1,6 @@
 """Statements and transactions on each driver. One class serves a blocking driver and its twin for asyncio."""
 
+import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -11,6 +12,8 @@ from quorate.runtime.sql_drivers import kind_of, numbered, plain_cursor, sqlalch
 _IN_TRANSACTION = (1, 2, 3)
 """libpq's PQTRANS_ACTIVE, PQTRANS_INTRANS and PQTRANS_INERROR."""
 _SERVER_STATUS_IN_TRANS = 1
+_UNQUOTABLE = re.compile(r'["`%:\\\0]')
+"""Drivers find placeholders even between quotes."""
 
 
 class Result(NamedTuple):
@@ -30,8 +33,7 @@ class Driver(Transaction):
 
     def quoted(self, name: str) -> str:
         """Quote an identifier, which may come from a request."""
-        # Drivers find placeholders even between quotes.
-        if any(character in name for character in '"`%:\\\0'):
+        if _UNQUOTABLE.search(name):
             raise UsageError(f"{name!r} is not a name of a table or column, expected no quote, %, : or backslash")
         # SQLite would take an unknown name between double quotes for a string.
         return f'"{name}"' if self.dialect == "postgresql" else f"`{name}`"
@@ -68,6 +70,22 @@ class _Psycopg(Driver):
         if self.connection.autocommit:
             yield from self.execute("begin")
         return True
+
+
+class _Psycopg3(_Psycopg):
+    """One cursor serves the attempt, because a new one, and its ``description``, are expensive."""
+
+    def __init__(self, connection: Any) -> None:
+        from psycopg.rows import dict_row
+
+        super().__init__(connection)
+        self._cursor = plain_cursor(connection)
+        self._cursor.row_factory = dict_row
+
+    def execute(self, sql: str, parameters: Sequence[object] = ()) -> Steps[Result]:
+        yield self._cursor.execute(sql, parameters or None)
+        rows = [] if self._cursor.rownumber is None else (yield self._cursor.fetchall())
+        return Result(rows, self._cursor.rowcount)
 
 
 class _Psycopg2(_Psycopg):
@@ -166,8 +184,8 @@ _DRIVERS: dict[str, type[Driver]] = {
     "aiomysql.Connection": _MySql,
     "asyncpg.Connection": _Asyncpg,
     "asyncpg.PoolConnectionProxy": _Asyncpg,
-    "psycopg.AsyncConnection": _Psycopg,
-    "psycopg.Connection": _Psycopg,
+    "psycopg.AsyncConnection": _Psycopg3,
+    "psycopg.Connection": _Psycopg3,
     "psycopg2.connection": _Psycopg2,
     "pymysql.Connection": _MySql,
     "sqlalchemy.Connection": _SqlAlchemy,
