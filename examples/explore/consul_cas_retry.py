@@ -2,7 +2,7 @@
 
 Services: consul. Exposed by: a lost response to the PUT with ?cas.
 Fix: store the order's id in the same value, and look for it before each attempt. A value holds 512 KiB, so remove the
-ids that nobody can retry any more.
+ids that no caller can retry any more.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Bug: a check-and-set whose response was lost is taken for a conflict, so the stock is reduced twice.
 
 Exposed by: a lost response to the PUT with ?cas.
-Fix: store the order's id in the same value. A value holds 512 KiB, so remove the ids that nobody can retry any more.
+Fix: store the order's id in the same value. A value holds 512 KiB, so remove the ids that no caller can retry any more.
 """
 
 import json

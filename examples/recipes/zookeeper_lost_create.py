@@ -1,7 +1,7 @@
 """Bug: a retried create of a sequential znode adds the job again. The search for its id misses a job that has run.
 
 Exposed by: a lost response to the create.
-Fix: create a marker in the same transaction. It outlives the job; delete it once nobody can retry any more.
+Fix: create a marker in the same transaction. It outlives the job; delete it once no caller can retry any more.
 """
 
 import sys

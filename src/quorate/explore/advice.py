@@ -33,7 +33,7 @@ class Diagnosis(Enum):
         "an effect happens twice",
         "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "
         "every attempt, and let the receiver reject an id that it has seen (a unique constraint, an idempotency key). "
-        "Store the id atomically with the effect, and keep it until nobody can retry. "
+        "Store the id atomically with the effect, and keep it until the last retry. "
         "See docs/testing/recipes.md#a-record-processed-twice",
     )
     LOST_MESSAGE = (

@@ -42,7 +42,7 @@ DIAGNOSES = {
 IN_CI = "redis_applied_twice"
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
-PAIRS = [
+FIXES = [
     pytest.param(path, id=path.stem, marks=pytest.mark.slow if path.stem == IN_CI else pytest.mark.soak)
     for path in SCENARIOS
 ]
@@ -64,14 +64,15 @@ def search(scenario: Path, *, fixed: bool) -> str:
     return explore(scenario, 0 if fixed else 1, "--jobs=2", FIXED=str(int(fixed)))
 
 
-@pytest.mark.parametrize("scenario", PAIRS)
+@pytest.mark.soak
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda path: path.stem)
 def test_a_bug_is_one_finding_with_the_right_advice(scenario: Path) -> None:
     output = search(scenario, fixed=False)
     assert output.count("FINDING") == 1, output
     assert f"FINDING 1: {DIAGNOSES[scenario.stem].title}" in output
 
 
-@pytest.mark.parametrize("scenario", PAIRS)
+@pytest.mark.parametrize("scenario", FIXES)
 def test_a_fix_passes_every_fault(scenario: Path) -> None:
     assert "incomplete" not in search(scenario, fixed=True)
 
