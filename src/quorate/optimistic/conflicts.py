@@ -60,7 +60,14 @@ def _is_conflict(error: BaseException, codes: frozenset[int], depth: int) -> boo
 
 def _forbids_retry(error: BaseException) -> bool:
     is_marked = getattr(type(error), "__optimistic_conflict__", None) is False
-    return is_marked or _is_one_of(error, _MAYBE_COMMITTED) or is_after_commit(error)
+    return is_marked or _is_one_of(error, _MAYBE_COMMITTED) or is_after_commit(error) or _kazoo_repeated(error)
+
+
+def _kazoo_repeated(error: BaseException) -> bool:
+    """Return whether ``KazooRetry`` sent the request again, so that it may have conflicted with its own first try."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    retries = (frame.f_locals.get("self") for frame in frames if frame.f_globals.get("__name__") == "kazoo.retry")
+    return any(getattr(retry, "_attempts", 0) for retry in retries)
 
 
 def is_after_commit(error: BaseException) -> bool:

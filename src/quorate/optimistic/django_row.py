@@ -13,6 +13,8 @@ from quorate.optimistic.core import Apply, Resource, Steps, Versioned, run
 from quorate.optimistic.errors import ConflictError, MissingValueError
 from quorate.optimistic.transactions import Transaction, version_text
 
+_PQTRANS_INERROR = 3
+
 
 class DjangoRow(Resource[Any]):
     """A row of a Django model. The value is the instance, which ``change`` modifies without saving it.
@@ -118,8 +120,13 @@ class _Atomic(Transaction):
         from django.db import connections
 
         # If a signal's receiver has swallowed a database error, the block would roll back silently.
-        yield connections[self._database].validate_no_broken_transaction()
+        connection = connections[self._database]
+        is_postgresql = connection.vendor == "postgresql"
+        is_aborted = is_postgresql and connection.connection.info.transaction_status == _PQTRANS_INERROR
+        if connection.needs_rollback or is_aborted:
+            raise UsageError("a database error was caught during save, so nothing is committed; expected a savepoint")
         self._block.close()
+        yield
 
     def rollback(self) -> Steps[None]:
         yield self._block.__exit__(Exception, Exception(), None)

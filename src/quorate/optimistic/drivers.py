@@ -1,5 +1,6 @@
 """Statements and transactions on each driver. One class serves a blocking driver and its twin for asyncio."""
 
+import asyncio
 import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -68,7 +69,11 @@ class _Psycopg(Driver):
         if self.connection.info.transaction_status in _IN_TRANSACTION:
             return False
         if self.connection.autocommit:
-            yield from self.execute("begin")
+            try:
+                yield from self.execute("begin")
+            except asyncio.CancelledError:
+                yield from self.rollback()  # Otherwise the caller's later statements would never be committed.
+                raise
         return True
 
 
@@ -103,7 +108,12 @@ class _Asyncpg(Driver):
         if self.connection.is_in_transaction():
             return False
         self._transaction = self.connection.transaction()
-        yield self._transaction.start()
+        try:
+            yield self._transaction.start()
+        except asyncio.CancelledError:
+            # asyncpg refuses to roll this transaction back, and the caller's later statements would be lost in it.
+            self.connection.terminate()
+            raise
         return True
 
     def execute(self, sql: str, parameters: Sequence[object] = ()) -> Steps[Result]:

@@ -1,7 +1,8 @@
 """A row with a version column, through a driver or SQLAlchemy Core."""
 
-from collections.abc import Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from threading import get_ident
 from typing import Any, TypeAlias
 
 from quorate.errors import UsageError
@@ -12,6 +13,9 @@ from quorate.optimistic.transactions import version_text
 from quorate.runtime.sql_drivers import kind_of
 
 Columns: TypeAlias = dict[str, Any]
+
+_threads: dict[int, int] = {}
+"""The thread that is using each connection, by the connection's ``id``."""
 
 
 class Row(Resource[Columns]):
@@ -57,7 +61,7 @@ class Row(Resource[Columns]):
         return await (run_in_greenlet(steps) if self._in_greenlet else super().run_async(steps))
 
     def _connect(self) -> AbstractContextManager[Any]:
-        return self._connection.connect() if self._is_engine else nullcontext(self._connection)
+        return self._connection.connect() if self._is_engine else _in_one_thread(self._connection)
 
     def _select(self, driver: Driver) -> Steps[Versioned[Columns]]:
         sql = f"select * from {self._quoted_table(driver)} where {_equations(driver, self._key, ' and ')} limit 2"
@@ -103,3 +107,17 @@ class Row(Resource[Columns]):
 
 def _equations(driver: Driver, columns: Columns, separator: str) -> str:
     return separator.join([f"{driver.quoted(name)} = %s" for name in columns])
+
+
+@contextmanager
+def _in_one_thread(connection: object) -> Iterator[Any]:
+    """Refuse a second thread, whose rollback would discard the write of the first. psycopg itself allows one."""
+    key, thread = id(connection), get_ident()
+    is_nested = _threads.get(key) == thread
+    if _threads.setdefault(key, thread) != thread:
+        raise UsageError("another thread is using the connection, expected a connection for each thread, or an engine")
+    try:
+        yield connection
+    finally:
+        if not is_nested:
+            del _threads[key]

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import deepcopy
 from typing import Any
 
 from quorate.errors import UsageError
 from quorate.optimistic.core import Apply, Resource, Steps, Value, Versioned
 from quorate.optimistic.drivers import refuse_autocommit, run_in_greenlet
-from quorate.optimistic.errors import MissingValueError
+from quorate.optimistic.errors import ConflictError, MissingValueError
 from quorate.optimistic.transactions import Transaction, version_text
 
 
@@ -39,11 +40,11 @@ class SqlAlchemyRow(Resource[Value]):
 
     def read(self) -> Steps[Versioned[Value]]:
         with self._session() as session:
-            return (yield from _SessionTransaction(session).reading(self._get(session)))
+            return (yield from _SessionTransaction(session, self._mapper).reading(self._get(session)))
 
     def attempt(self, apply: Apply[Value]) -> Steps[Versioned[Value]]:
         with self._session() as session:
-            return (yield from _SessionTransaction(session).writing(self, self._update(session, apply)))
+            return (yield from _SessionTransaction(session, self._mapper).writing(self, self._update(session, apply)))
 
     async def run_async(self, steps: Steps[Versioned[Value]]) -> Versioned[Value]:
         return await run_in_greenlet(steps)
@@ -69,13 +70,26 @@ class SqlAlchemyRow(Resource[Value]):
         return self._versioned(instance)
 
     def _update(self, session: Any, apply: Apply[Value]) -> Steps[Versioned[Value]]:
-        refuse_autocommit(session.connection(bind_arguments={"mapper": self._mapper}))
+        from sqlalchemy.orm.attributes import flag_modified
+
+        connection, transaction = session.connection(bind_arguments={"mapper": self._mapper}), session.get_transaction()
+        refuse_autocommit(connection)
         session.expire_all()  # Our commits expire nothing, and ``change`` may look at other instances.
         current = yield from self._get(session)
         instance, old_version = current.value, getattr(current.value, self._attribute)
-        returned = yield apply(current)
+        old_containers = deepcopy(self._containers(instance))
+        with _VersionGuard(self, instance, self._attribute).watching(session):
+            returned = yield apply(current)
+            if session.get_transaction() is not transaction:
+                raise UsageError(f"change has committed or rolled back the update of {self}, expected it to do neither")
         if isinstance(returned, dict):
             raise UsageError(f"change returned a dict for {self}, expected it to modify the instance")
+        if getattr(instance, self._attribute) != old_version:
+            # ``change`` has flushed. If it then caught an error, PostgreSQL would silently turn COMMIT into ROLLBACK.
+            connection.exec_driver_sql("select 1").close()
+        for name, value in self._containers(instance).items():
+            if value != old_containers.get(name, value):
+                flag_modified(instance, name)
         session.flush()
         if getattr(instance, self._attribute) == old_version:
             # SQLAlchemy skips an unchanged row, but the attempt's other writes depend on what was read.
@@ -85,16 +99,78 @@ class SqlAlchemyRow(Resource[Value]):
             session.flush()
         return self._versioned(instance)
 
+    def _containers(self, instance: Any) -> dict[str, object]:
+        """Return the loaded JSON and array columns, in which SQLAlchemy does not notice a modification."""
+        from sqlalchemy.orm import object_mapper
+
+        columns = object_mapper(instance).column_attrs
+        return {
+            name: value for name, value in vars(instance).items() if type(value) in (dict, list) and name in columns
+        }
+
     def _versioned(self, instance: Value) -> Versioned[Value]:
         return Versioned(instance, version_text(self, getattr(instance, self._attribute)))
 
 
+class _VersionGuard:
+    """Raises ConflictError if an instance gets a version that its session did not write.
+
+    SQLAlchemy compares the version that it loaded last. After a ``refresh``, or the rollback of a savepoint, that can
+    be a rival's, although ``change`` has used the older values.
+    """
+
+    def __init__(self, resource: object, instance: Any, attribute: str) -> None:
+        self._resource, self._instance, self._attribute = resource, instance, attribute
+        self._expected = getattr(instance, attribute)
+        self._at_savepoint: dict[object, object] = {}
+
+    @contextmanager
+    def watching(self, session: Any) -> Iterator[None]:
+        """Check before each flush in the block, and at its end."""
+        from sqlalchemy import event
+
+        listeners: dict[str, Any] = {
+            "before_flush": self._check,
+            "after_flush_postexec": self._flushed,
+            "after_transaction_create": self._began,
+            "after_soft_rollback": self._rolled_back,
+        }
+        for name, listener in listeners.items():
+            event.listen(session, name, listener)
+        try:
+            yield
+        finally:
+            for name, listener in listeners.items():
+                event.remove(session, name, listener)
+        self._check()
+
+    def _check(self, *_event: object) -> None:
+        from sqlalchemy.orm.attributes import get_history
+
+        if self._expected not in get_history(self._instance, self._attribute).non_added():
+            raise ConflictError(f"{self._resource} no longer has the version {self._expected}")
+
+    def _flushed(self, *_event: object) -> None:
+        self._expected = getattr(self._instance, self._attribute)
+
+    def _began(self, _session: object, transaction: object) -> None:
+        self._at_savepoint[transaction] = self._expected
+
+    def _rolled_back(self, _session: object, transaction: object) -> None:
+        self._expected = self._at_savepoint.get(transaction, self._expected)
+
+
 class _SessionTransaction(Transaction):
-    def __init__(self, session: Any) -> None:
-        self._session = session
+    def __init__(self, session: Any, mapper: Any) -> None:
+        self._session, self._mapper = session, mapper
 
     def begin(self) -> Steps[bool]:
         if self._session.in_transaction():
+            return False
+        # A session would roll back the transaction of its connection. Test suites ask for a savepoint instead.
+        bind = self._session.get_bind(mapper=self._mapper)
+        joins = hasattr(bind, "in_transaction") and bind.in_transaction()
+        if joins and self._session.join_transaction_mode != "create_savepoint":
             return False
         yield self._session.begin()
         return True

@@ -2,13 +2,14 @@
 
 import asyncio
 import sys
+from contextlib import suppress
 from typing import Any
 
 import django
 import pymysql
 import pytest
 from django.conf import settings
-from django.db import OperationalError, connection, models, transaction
+from django.db import DataError, OperationalError, connection, models, transaction
 from sqlalchemy import create_engine
 
 from quorate import optimistic, outbox
@@ -47,6 +48,11 @@ async def create_and_fail(_stock: Any) -> None:
     raise KeyError
 
 
+def swallow_an_error(**_signal: object) -> None:
+    with suppress(DataError):
+        Stock.objects.filter(units=models.F("units") / 0).exists()
+
+
 def deadlock() -> None:
     raise OperationalError from pymysql.OperationalError(1213, "Deadlock found")
 
@@ -70,3 +76,38 @@ with pytest.raises(UsageError, match="no integer field"):
     optimistic.DjangoRow(Stock, 1, version_field="revision")
 with pytest.raises(OperationalError):
     optimistic.retry(optimistic.update)(row, lambda _: transaction.on_commit(deadlock))
+if connection.vendor == "postgresql":
+    models.signals.post_save.connect(swallow_an_error)
+    with pytest.raises(UsageError, match="was caught"):
+        optimistic.update(row, sell)
+    assert committed == [4, 3]
+    models.signals.post_save.disconnect(swallow_an_error)
+
+
+def check_django_concurrency() -> None:
+    """Its ``save`` and ``update`` each see the writes of the other."""
+    from concurrency.exceptions import RecordModifiedError
+    from concurrency.fields import AutoIncVersionField
+
+    class Counter(models.Model):  # type: ignore[misc]
+        count = models.IntegerField(default=0)
+        revision = AutoIncVersionField()
+
+        class Meta:
+            app_label = "shop"
+
+    def add_one(counter: Any) -> None:
+        rival.exec_driver_sql("update shop_counter set count = 5, revision = 2 where revision = 1")
+        counter.count += 1
+
+    with connection.schema_editor() as editor:
+        editor.create_model(Counter)
+    stale = Counter.objects.create()
+    assert optimistic.update(optimistic.DjangoRow(Counter, stale.pk), add_one).version == "3"
+    with pytest.raises(RecordModifiedError) as caught:
+        stale.save()
+    assert optimistic.is_conflict(caught.value)
+    assert Counter.objects.values_list("count", "revision").get() == (6, 3)
+
+
+check_django_concurrency()

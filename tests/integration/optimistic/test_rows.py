@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,8 @@ import psycopg
 import psycopg2
 import pymysql
 import pytest
-from sqlalchemy import Engine, NullPool, create_engine, event, text
+from sqlalchemy import JSON, Engine, NullPool, create_engine, event, text
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, mapped_column
 from sqlalchemy.orm.exc import StaleDataError
@@ -47,6 +49,14 @@ class Stock(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     units: Mapped[int]
     version: Mapped[int] = mapped_column(nullable=True)
+    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
+
+
+class Cart(Base):
+    __tablename__ = "carts"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    content: Mapped[Any] = mapped_column(JSON)
+    version: Mapped[int] = mapped_column()
     __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
 
 
@@ -111,7 +121,7 @@ class Shop:
         login: Any = {"host": url.host, "port": url.port, "user": url.username, "autocommit": autocommit}
         ways: dict[str, Callable[[], Any]] = {
             "psycopg": lambda: psycopg.connect(dsn, autocommit=autocommit),
-            "psycopg-aio": lambda: psycopg.AsyncConnection.connect(dsn),
+            "psycopg-aio": lambda: psycopg.AsyncConnection.connect(dsn, autocommit=autocommit),
             "psycopg2": lambda: psycopg2.connect(dsn),
             "asyncpg": lambda: asyncpg.connect(dsn),
             "pymysql": lambda: pymysql.connect(database="test", **login),
@@ -254,6 +264,37 @@ def test_cancellation_rolls_back(shop: Shop) -> None:
     assert shop.state() == (9, 2, 1)
 
 
+@clients("postgresql-psycopg-aio-auto", "postgresql-asyncpg")
+def test_cancellation_during_begin_leaves_no_transaction(shop: Shop) -> None:
+    async def cancel_at_once() -> None:
+        task = asyncio.create_task(optimistic.aupdate(shop.row, lambda _: asyncio.Event().wait()))
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    shop.wait(cancel_at_once())
+    if shop.client == "asyncpg":
+        assert shop.connection.is_closed()
+    else:
+        assert shop.update(sell).version == "2"
+
+
+@clients("postgresql-psycopg")
+def test_threads_cannot_use_a_connection_at_once(shop: Shop) -> None:
+    def change(value: Any) -> Any:
+        shop.read()
+        for call in (shop.read, lambda: shop.update(sell)):
+            with pytest.raises(UsageError, match="another thread"):
+                other.submit(call).result()
+        return sell(value)
+
+    with ThreadPoolExecutor(1) as other:
+        shop.update(change)
+        other.submit(shop.update, sell).result()
+    assert shop.state() == (8, 3, 2)
+
+
 @clients("sqlite-sqlite3")
 def test_what_cannot_be_updated_safely_is_refused(shop: Shop) -> None:
     shop.sql("insert into stock values (2, 10, 1)")
@@ -295,6 +336,57 @@ def test_a_conflict_after_the_commit_is_not_retried(shop: Shop) -> None:
     with pytest.raises(StaleDataError):
         shop.update(sell)
     assert shop.state() == (9, 2, 1)
+
+
+@clients("sqlite-orm")
+def test_json_that_is_modified_in_place_is_written(shop: Shop) -> None:
+    shop.sql("""insert into carts values (1, '{"items": []}', 1)""")
+    row = optimistic.SqlAlchemyRow(shop.connection, Cart, 1)
+    optimistic.update(row, lambda cart: cart.content["items"].append("tea"))
+    assert optimistic.read(row).value.content == {"items": ["tea"]}
+
+
+@clients("postgresql-orm")
+@pytest.mark.parametrize("sold_in_savepoint", [0, 1])
+def test_an_instance_that_is_loaded_again_hides_no_conflict(shop: Shop, sold_in_savepoint: int) -> None:
+    def change(stock: Stock) -> None:
+        units = stock.units
+        with suppress(DBAPIError), shop.connection.begin_nested():
+            stock.units -= sold_in_savepoint
+            shop.connection.flush()
+            shop.connection.execute(text("select 1 / 0"))
+        shop.sql("update stock set units = 5, version = 2 where version = 1")
+        stock.units = units - 1
+
+    shop.update(change)
+    assert shop.state() == (4, 3, 1)
+
+
+@clients("postgresql-orm")
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_a_swallowed_error_is_no_success(shop: Shop, rolls_back: bool) -> None:
+    def change(stock: Stock) -> None:
+        sell(stock)
+        shop.connection.flush()
+        with suppress(DBAPIError):
+            shop.connection.execute(text("select 1 / 0"))
+        if rolls_back:
+            shop.connection.rollback()
+
+    with pytest.raises(UsageError if rolls_back else DBAPIError):
+        optimistic.update(shop.row, change)
+    assert shop.state() == UNCHANGED
+
+
+@clients("postgresql-core")
+def test_a_session_does_not_hide_the_transaction_of_its_connection(shop: Shop) -> None:
+    with shop.connection.begin():
+        outbox.add(shop.connection, "stock", 1, "counted", {})
+        with pytest.raises(UsageError, match="inside a transaction"):
+            optimistic.update(optimistic.SqlAlchemyRow(Session(shop.connection), Stock, 1), shop.sell_after_rival)
+        session = Session(shop.connection, join_transaction_mode="create_savepoint")
+        optimistic.update(optimistic.SqlAlchemyRow(session, Stock, 1), shop.sell_after_rival)
+    assert shop.state() == (4, 3, 1)
 
 
 @clients("mysql-core")
